@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/cmd/llmos/cli/datacmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
 )
@@ -13,7 +14,7 @@ import (
 func TestCheckpointsCommandPrintsTable(t *testing.T) {
 	a, out, _ := clitest.NewTestApp()
 	at := func(seconds int64) int64 { return clitest.FixedNow.UnixMilli() - 1000*seconds }
-	showCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
+	datacmd.ShowCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
 		{Epoch: 2, Step: 1300, SavedMs: at(5), SizeBytes: 3 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, RanksNeeded: 4, RanksSaved: 3,
 			NodeNames: []string{"gpu-1"}, Reason: "only 3 of the 4 required ranks have saved this checkpoint"},
 		{Epoch: 2, Step: 1200, SavedMs: at(605), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_GOOD, RanksNeeded: 4, RanksSaved: 4, NodeNames: []string{"gpu-1", "gpu-2"}},
@@ -31,7 +32,7 @@ func TestRejectedCheckpointIsReported(t *testing.T) {
 	a, out, note := clitest.NewTestApp()
 	const why = "checkpoint checkpoint-30 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing"
 	refused := &pb.Event{TimeMs: clitest.FixedNow.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
-	showCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
+	datacmd.ShowCheckpoints(a, nil, &pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
 	if want := "5s ago: " + why + "\n"; !strings.HasSuffix(note.String(), want) {
 		t.Errorf("llmos checkpoints printed %q, want the suffix %q", note, want)
 	}
@@ -55,7 +56,7 @@ func TestStoreStatusDistinguishesSavesOfOneStep(t *testing.T) {
 	stored := &pb.StoredVersion{Location: "/store", JobId: "train-1", Epoch: 2, Number: 7, TimeMs: clitest.FixedNow.UnixMilli() - 5000}
 	for isOutdated, want := range map[bool]string{false: current, true: earlier} {
 		a, out, _ := clitest.NewTestApp()
-		showStoreStatus(a, &pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, StoredStepOutdated: isOutdated})
+		datacmd.ShowStoreStatus(a, &pb.ListCheckpointsResponse{Store: "/store", StoreStatus: &pb.JobStoreStatus{Newest: stored}, StoredStepOutdated: isOutdated})
 		if out.String() != want {
 			t.Errorf("llmos checkpoints printed %q, want %q", out, want)
 		}

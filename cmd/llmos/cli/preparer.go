@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobinput"
@@ -32,20 +33,20 @@ func newJobPreparer(a *clibase.App, s *clibase.Session, flags *specFlags, timeou
 			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return followBuild(ctx, a, s, id) },
 			NewUpload:     func() submit.Upload { return newUpload(a, s) },
 			NewImportReporter: func(printLine func(string)) (jobinput.Reporter, func()) {
-				bar := newTransferProgressBar(a)
-				return &importReporter{bar: bar, print: printLine}, bar.clear
+				bar := datacmd.NewTransferProgressBar(a)
+				return &datacmd.ImportReporter{Bar: bar, Print: printLine}, bar.Clear
 			},
 		},
 	}
 }
 
 func newUpload(a *clibase.App, s *clibase.Session) submit.Upload {
-	bar := newTransferProgressBar(a)
+	bar := datacmd.NewTransferProgressBar(a)
 	return submit.Upload{
-		CountRead:     bar.readCounter(),
-		ClearProgress: bar.clear,
+		CountRead:     bar.ReadCounter(),
+		ClearProgress: bar.Clear,
 		Send: func(ctx context.Context, dir string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest) (int64, error) {
-			return sendLocalFiles(ctx, s, dir, files, req, bar)
+			return datacmd.SendLocalFiles(ctx, s, dir, files, req, bar)
 		},
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -22,9 +23,9 @@ func downloadWrittenFiles(ctx context.Context, a *clibase.App, s *clibase.Sessio
 		if err := os.MkdirAll(to, 0o755); err != nil {
 			return err
 		}
-		flags := dataPullFlags{force: true, name: filepath.Base(to)}
-		flags.queue = files.Queue
-		return downloadArtifact(ctx, &quiet, s, timeout, &flags, ref, filepath.Dir(to))
+		flags := datacmd.DataPullFlags{Force: true, Name: filepath.Base(to)}
+		flags.Queue = files.Queue
+		return datacmd.DownloadArtifact(ctx, &quiet, s, timeout, &flags, ref, filepath.Dir(to))
 	}
 	if err := mergeAttempts(ctx, files, dest, download); err != nil {
 		return err

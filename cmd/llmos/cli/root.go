@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
 )
@@ -51,8 +52,8 @@ func commandsByGroup() map[string][]commandFactory {
 			{"key", keyCommand},
 		},
 		"data": {
-			{"data", dataCommand}, {"volume", volumeCommand},
-			{"checkpoints", checkpointsCommand}, {"secret", secretCommand}, {"transfers", transfersCommand},
+			{"data", datacmd.DataCommand}, {"volume", datacmd.VolumeCommand},
+			{"checkpoints", datacmd.CheckpointsCommand}, {"secret", datacmd.SecretCommand}, {"transfers", datacmd.TransfersCommand},
 		},
 		"admin": {
 			{"status", statusCommand}, {"nodes", nodesCommand}, {"devices", devicesCommand}, {"links", linksCommand},

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/inference"
@@ -85,9 +86,9 @@ func (r storedModelResolver) resolveArtifact(ctx context.Context, ref *pb.Artifa
 	if err != nil {
 		return nil, err
 	}
-	version := findArtifactVersion(list.Artifacts[0], ref)
+	version := datacmd.FindArtifactVersion(list.Artifacts[0], ref)
 	if number, _ := strconv.ParseUint(ref.Tag, 10, 64); version == nil && number > 0 {
-		version = findArtifactVersion(list.Artifacts[0], &pb.ArtifactRef{Version: number})
+		version = datacmd.FindArtifactVersion(list.Artifacts[0], &pb.ArtifactRef{Version: number})
 	}
 	if version == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).
@@ -243,7 +244,7 @@ func (r storedModelResolver) resolveCheckpoint(ctx context.Context, name string,
 	if err != nil {
 		return nil, err
 	}
-	checkpoint, err := findCheckpointOnDisk(list, step)
+	checkpoint, err := datacmd.FindCheckpointOnDisk(list, step)
 	if err != nil {
 		return nil, err
 	}

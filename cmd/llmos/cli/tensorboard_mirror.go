@@ -10,6 +10,7 @@ import (
 	"github.com/pkg/sftp"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/taskattach"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -198,13 +199,13 @@ func (m *eventMirror) copyFromFinishedJob(ctx context.Context, id, dest string) 
 	if err != nil || files.Artifact == nil {
 		return err
 	}
-	flags := dataPullFlags{force: true, name: "download", include: isEventFile}
-	flags.queue = files.Queue
-	download := filepath.Join(m.dir, flags.name)
+	flags := datacmd.DataPullFlags{Force: true, Name: "download", Include: isEventFile}
+	flags.Queue = files.Queue
+	download := filepath.Join(m.dir, flags.Name)
 	defer os.RemoveAll(download)
 	quiet := *m.a
 	quiet.Out = io.Discard // the temporary path is not a result
-	if err := downloadArtifact(ctx, &quiet, m.s, m.timeout, &flags, files.Artifact, m.dir); err != nil {
+	if err := datacmd.DownloadArtifact(ctx, &quiet, m.s, m.timeout, &flags, files.Artifact, m.dir); err != nil {
 		return err
 	}
 	return m.copyEventFiles(ctx, localEventSource(download), dest)

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobreport"
@@ -78,7 +79,7 @@ func showExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
 		a.Printf("%s\n", clibase.SanitizeLine(refused.Message))
 	}
-	showCheckpointProtection(a, e.CheckpointProtection)
+	datacmd.ShowCheckpointProtection(a, e.CheckpointProtection)
 	showRounds(a, e, verbose)
 	for _, network := range e.Network {
 		a.Printf("network %s\n", clibase.SanitizeLine(network))

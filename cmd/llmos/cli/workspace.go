@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -122,7 +123,7 @@ func dropMissingSecret(a *clibase.App, spec *pb.JobSpec, err error) bool {
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
 func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
-	view, _, err := getVolume(ctx, s, f.run.conn.Timeout, name, cmp.Or(f.run.spec.schedule.queue, s.ContextQueue()))
+	view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, name, cmp.Or(f.run.spec.schedule.queue, s.ContextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		if f.run.spec.schedule.queue != "" {
 			return nil, nil, nil
@@ -160,7 +161,7 @@ func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, n
 func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (found *pb.VolumeView, err error) {
 	listCtx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
 	defer cancel()
-	list, err := listAllVolumes(listCtx, s, "")
+	list, err := datacmd.ListAllVolumes(listCtx, s, "")
 	if err != nil {
 		return nil, err
 	}
@@ -169,7 +170,7 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspa
 		if !d.Personal || d.Name != name {
 			continue
 		}
-		view, _, err := getVolume(ctx, s, f.run.conn.Timeout, d.Id, "")
+		view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, d.Id, "")
 		switch {
 		case err != nil:
 			return nil, err
@@ -257,11 +258,11 @@ func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, 
 	var inputs []*pb.InputSpec
 	lacksProject := false
 	for _, in := range role.Inputs {
-		list, err := listArtifacts(ctx, s, in.Artifact.GetName(), spec.Queue)
+		list, err := datacmd.ListArtifacts(ctx, s, in.Artifact.GetName(), spec.Queue)
 		switch {
 		case err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND:
 			return err
-		case err == nil && findArtifactVersion(list.Artifacts[0], in.Artifact) != nil:
+		case err == nil && datacmd.FindArtifactVersion(list.Artifacts[0], in.Artifact) != nil:
 			inputs = append(inputs, in)
 		case jobspec.IsProjectInput(in):
 			lacksProject = true
@@ -277,7 +278,7 @@ func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, 
 	}
 	mounts := role.Volumes[:1:1]
 	for _, m := range role.Volumes[1:] {
-		switch _, _, err := getVolume(ctx, s, f.run.conn.Timeout, m.Name, spec.Queue); {
+		switch _, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, m.Name, spec.Queue); {
 		case err == nil:
 			mounts = append(mounts, m)
 		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
@@ -293,7 +294,7 @@ func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, 
 // warnIfProjectIsNotInstalled warns if the stored files of a workspace lack the copy of the project. That
 // happens if the workspace's first job has ended early.
 func warnIfProjectIsNotInstalled(ctx context.Context, a *clibase.App, s *clibase.Session, f *workspaceFlags, home *pb.VolumeMount) error {
-	view, index, err := getVolume(ctx, s, f.run.conn.Timeout, home.Id, "")
+	view, index, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, home.Id, "")
 	if err != nil {
 		return err
 	}
@@ -316,7 +317,7 @@ func hasInstalledProject(ctx context.Context, s *clibase.Session, view *pb.Volum
 	if err != nil {
 		return false, err
 	}
-	source, err := openVolumeVersion(ctx, s, version, index)
+	source, err := datacmd.OpenVolumeVersion(ctx, s, version, index)
 	if err != nil {
 		return false, err
 	}

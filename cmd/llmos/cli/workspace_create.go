@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/project"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
@@ -29,7 +30,7 @@ const defaultProjectDir = "project"
 // createWorkspace uploads the current directory, and returns the spec of the workspace's first job. It
 // creates the workspace's volume, unless a task has already used existing, which may be nil.
 func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
-	limit, err := parseVolumeSize(f.size)
+	limit, err := datacmd.ParseVolumeSize(f.size)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +99,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 // removeVolumeIfUnused removes a volume that no task has ever had. Such a volume has at most the git history
 // of an interrupted creation, which may not match the code of this one.
 func removeVolumeIfUnused(ctx context.Context, s *clibase.Session, f *workspaceFlags, id string) (isRemoved bool, err error) {
-	view, _, err := getVolume(ctx, s, f.run.conn.Timeout, id, "") // a job may have run during the upload
+	view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, id, "") // a job may have run during the upload
 	if err != nil {
 		return false, err
 	}
@@ -148,19 +149,19 @@ func uploadGitHistory(ctx context.Context, a *clibase.App, s *clibase.Session, d
 	if err := project.ArchiveGitHistory(ctx, dir, path.Join(taskconventions.VolumeDataDir, projectDir), archive); err != nil {
 		return fmt.Errorf("cannot copy the git history of %s: %w", dir, err)
 	}
-	bar := newTransferProgressBar(a)
-	defer bar.clear()
-	files, err := clienttransfer.PreparePush(ctx, archive, taskconventions.VolumeContentName, nil, bar.readCounter())
+	bar := datacmd.NewTransferProgressBar(a)
+	defer bar.Clear()
+	files, err := clienttransfer.PreparePush(ctx, archive, taskconventions.VolumeContentName, nil, bar.ReadCounter())
 	if err != nil {
 		return err
 	}
 	// The name only selects a node. No artifact is published.
 	upload := &pb.PublishArtifactRequest{Name: submit.SnapshotArtifactName(req.Queue, dir), AsQueue: req.Queue, Queue: req.Queue}
-	sent, err := sendLocalFiles(ctx, s, archive, files, upload, bar)
+	sent, err := datacmd.SendLocalFiles(ctx, s, archive, files, upload, bar)
 	if err != nil {
 		return err
 	}
-	bar.clear()
+	bar.Clear()
 	a.Eprintf("uploaded the git history (sent %s)\n", humanize.Bytes(sent))
 	req.NodeId = upload.NodeId
 	req.ManifestSha256 = upload.ManifestSha256

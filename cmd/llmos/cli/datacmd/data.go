@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -31,7 +31,7 @@ A job file declares the artifacts that the job reads and creates:
 If you push an artifact with --queue, only jobs in that queue and its child queues can use the
 artifact.`
 
-func dataCommand(a *clibase.App) *cobra.Command {
+func DataCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,
 		Args:    clibase.RequireArgCount(0, 0, "one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
@@ -44,10 +44,10 @@ func dataCommand(a *clibase.App) *cobra.Command {
 }
 
 // asQueueFlag is the --as-queue flag, which selects the queue whose artifacts a command can access.
-type asQueueFlag struct{ queue string }
+type asQueueFlag struct{ Queue string }
 
 func (q *asQueueFlag) addFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&q.queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\", or a queue in which you have the permission)")
+	cmd.Flags().StringVar(&q.Queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\", or a queue in which you have the permission)")
 	clibase.BindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
 }
 
@@ -62,7 +62,7 @@ func dataListCommand(a *clibase.App) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
-				list, err := listArtifacts(ctx, s, name, as.queue)
+				list, err := ListArtifacts(ctx, s, name, as.Queue)
 				if err != nil {
 					return err
 				}
@@ -109,7 +109,7 @@ func dataTagCommand(a *clibase.App) *cobra.Command {
 to the version that you name. Use --drop to remove tags.`,
 		Example: "  llmos data tag llama@7 prod\n  llmos data tag --drop llama old",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change, done := &pb.ChangeArtifact{AsQueue: as.queue, Tags: args[1:]}, "is now tagged "+clibase.JoinWithAnd(args[1:])
+			change, done := &pb.ChangeArtifact{AsQueue: as.Queue, Tags: args[1:]}, "is now tagged "+clibase.JoinWithAnd(args[1:])
 			if drop {
 				change.Tags, change.DropTags, done = nil, args[1:], "and all other versions are no longer tagged "+clibase.JoinWithAnd(args[1:])
 			}
@@ -135,7 +135,7 @@ func dataPinCommand(a *clibase.App) *cobra.Command {
 --copies to set how many nodes store the version.`,
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change := &pb.ChangeArtifact{AsQueue: as.queue, Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
+			change := &pb.ChangeArtifact{AsQueue: as.Queue, Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
 			return changeArtifact(a, cmd, &c, &f, change, args[0], "is now pinned")
 		},
 	}
@@ -155,7 +155,7 @@ func dataUnpinCommand(a *clibase.App) *cobra.Command {
 		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: clibase.RequireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
+			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.Queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
 		},
 	}
 	c.AddFlags(cmd)
@@ -180,7 +180,7 @@ versions of the artifact.`,
 			if queue != "" {
 				done = "and all other versions are now restricted to jobs in queue " + queue
 			}
-			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
+			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.Queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
 		},
 	}
 	c.AddFlags(cmd)
@@ -207,7 +207,7 @@ To see the size of a job's rounds, run llmos why JOB.`,
 		Example: "  llmos data du",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
-				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: as.queue})
+				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: as.Queue})
 				if err != nil {
 					return err
 				}
@@ -220,7 +220,7 @@ To see the size of a job's rounds, run llmos why JOB.`,
 				used := computeDiskUsage(ctx, list.Artifacts, func(ctx context.Context, v *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error) {
 					exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
 					return clienttransfer.FetchFingerprints(ctx, chunk.Digest(v.ManifestSha256), func(ctx context.Context, manifest bool) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-						return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: as.queue, Index: list.Index, Manifest: manifest, Files: !manifest})
+						return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: as.Queue, Index: list.Index, Manifest: manifest, Files: !manifest})
 					})
 				})
 				if used.Volumes, err = fetchVolumeUsage(ctx, s); err != nil {

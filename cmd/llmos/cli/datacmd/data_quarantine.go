@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -59,7 +59,7 @@ func showQuarantine(a *clibase.App, found *pb.ResumeResponse) {
 	t := &clibase.Table{Header: []string{"ID", "NODE", "CONTENT", "OWNER", "QUEUE", "SIZE", "EXPIRES"}}
 	for _, q := range found.Quarantined {
 		c := q.GetContent()
-		t.AddRow(clibase.PlainCell(quarantineID(q)), clibase.PlainCell(q.Node), clibase.PlainCell(describeQuarantined(c)), clibase.PlainCell(c.GetProvenance().GetOwner()),
+		t.AddRow(clibase.PlainCell(quarantineID(q)), clibase.PlainCell(q.Node), clibase.PlainCell(DescribeQuarantined(c)), clibase.PlainCell(c.GetProvenance().GetOwner()),
 			clibase.PlainCell(c.GetProvenance().GetQueue()), clibase.PlainCell(clibase.FormatMeasuredSize(c.GetSizeBytes())), clibase.PlainCell(a.FormatFutureTime(q.ExpiresMs)))
 	}
 	if len(found.Quarantined) == 0 {
@@ -77,7 +77,7 @@ func quarantineID(q *pb.QuarantinedContent) string {
 	return digest[:min(len(digest), quarantineIDDigits)]
 }
 
-func describeQuarantined(c *pb.Checkpoint) string {
+func DescribeQuarantined(c *pb.Checkpoint) string {
 	switch {
 	case c.GetArtifact() == "":
 		return fmt.Sprintf("checkpoint %s@%d, rank %d", c.GetJobId(), c.GetStep(), c.GetRank())
@@ -125,7 +125,7 @@ Only administrators can adopt quarantined content.`,
 					queue = q.Content.GetProvenance().GetQueue()
 				}
 				resp, err := s.PublishArtifact(ctx, &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, Queue: queue, NodeId: q.NodeId,
-					ManifestSha256: q.Content.ManifestSha256, Source: "quarantined " + describeQuarantined(q.Content)})
+					ManifestSha256: q.Content.ManifestSha256, Source: "quarantined " + DescribeQuarantined(q.Content)})
 				if err != nil {
 					return err
 				}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-func transfersCommand(a *clibase.App) *cobra.Command {
+func TransfersCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -56,7 +56,7 @@ command reads from a store and needs no cluster.`,
 				return err
 			}
 			if o.store.location != "" {
-				return pullFromStore(cmd.Context(), a, o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &dataPullFlags{force: o.force, tree: o.tree}, dest)
+				return pullFromStore(cmd.Context(), a, o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &DataPullFlags{Force: o.force, tree: o.tree}, dest)
 			}
 			return pullCheckpoint(cmd.Context(), a, &o, ref, dest)
 		},
@@ -82,7 +82,7 @@ func pullCheckpoint(ctx context.Context, a *clibase.App, o *checkpointPullFlags,
 	if err != nil {
 		return s.DiagnoseError(err)
 	}
-	checkpoint, err := findCheckpointOnDisk(list, ref.Step)
+	checkpoint, err := FindCheckpointOnDisk(list, ref.Step)
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func pullCheckpoint(ctx context.Context, a *clibase.App, o *checkpointPullFlags,
 		}
 		parts = append(parts, p)
 	}
-	return s.DiagnoseError(pullParts(ctx, a, parts, &dataPullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
+	return s.DiagnoseError(pullParts(ctx, a, parts, &DataPullFlags{Force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
 		return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 			return s.ReadContent(ctx, &pb.ReadContentRequest{CheckpointJob: list.JobId, ManifestSha256: p.ManifestSha256, Index: list.Index, Manifest: manifest, Chunks: chunks})
 		}
@@ -102,7 +102,7 @@ func pullCheckpoint(ctx context.Context, a *clibase.App, o *checkpointPullFlags,
 }
 
 // pullParts downloads the parts of a checkpoint into dest, and prints their paths.
-func pullParts(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullParts(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *DataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	if parts[0].Tree != nil {
 		return pullTree(ctx, a, parts, flags, dest, reader)
 	}
@@ -125,7 +125,7 @@ func rankDir(dest string, rank int32) string {
 	return filepath.Join(dest, "rank-"+strconv.Itoa(int(rank)))
 }
 
-func pullCheckpointContent(ctx context.Context, a *clibase.App, digest []byte, read clienttransfer.OpenStreamFunc, flags *dataPullFlags, dir, name string) error {
+func pullCheckpointContent(ctx context.Context, a *clibase.App, digest []byte, read clienttransfer.OpenStreamFunc, flags *DataPullFlags, dir, name string) error {
 	if err := chunk.CheckLocalName(name); err != nil || filepath.Base(name) != name { // anyone with access to a store can write the name
 		return clibase.InvalidInputf("the name %q is not valid on this machine", name)
 	}
@@ -133,7 +133,7 @@ func pullCheckpointContent(ctx context.Context, a *clibase.App, digest []byte, r
 }
 
 // pullTree implements pullParts for a checkpoint directory.
-func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *dataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *DataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	var readers []clienttransfer.TreePart
 	for _, p := range parts {
 		readers = append(readers, clienttransfer.TreePart{Digest: p.ManifestSha256, Read: reader(p)})
@@ -182,8 +182,8 @@ func reportOmittedLinks(a *clibase.App, merged *savetree.Index) {
 	}
 }
 
-// findCheckpointOnDisk returns the good checkpoint at a step. Step 0 selects the latest checkpoint.
-func findCheckpointOnDisk(list *pb.ListCheckpointsResponse, step int64) (*pb.CheckpointView, error) {
+// FindCheckpointOnDisk returns the good checkpoint at a step. Step 0 selects the latest checkpoint.
+func FindCheckpointOnDisk(list *pb.ListCheckpointsResponse, step int64) (*pb.CheckpointView, error) {
 	onlyInMemory := func(c *pb.Checkpoint) bool { return len(c.MemoryNodeIds) == len(c.NodeIds) }
 	i := slices.IndexFunc(list.Checkpoints, func(v *pb.CheckpointView) bool {
 		return v.State == pb.CheckpointState_CHECKPOINT_STATE_GOOD && (step == 0 || v.Step == step) && !slices.ContainsFunc(v.Ranks, onlyInMemory)

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"cmp"
@@ -106,12 +106,12 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	if err := s.CheckReachable(ctx, c.Timeout); err != nil {
 		return err
 	}
-	if err := checkArtifactQueue(ctx, s, c.Timeout, ref.Name, p.asQueueFlag.queue, p.queue); err != nil {
+	if err := checkArtifactQueue(ctx, s, c.Timeout, ref.Name, p.asQueueFlag.Queue, p.queue); err != nil {
 		return err
 	}
-	bar := newTransferProgressBar(a)
-	defer bar.clear()
-	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueueFlag.queue, Queue: p.queue, Copies: p.replicaCount}
+	bar := NewTransferProgressBar(a)
+	defer bar.Clear()
+	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueueFlag.Queue, Queue: p.queue, Copies: p.replicaCount}
 	if p.sourceURL != "" {
 		err = importArtifactFromURL(ctx, a, s, p, req, bar)
 	} else {
@@ -124,7 +124,7 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	if err != nil {
 		return s.DiagnoseError(err)
 	}
-	bar.clear()
+	bar.Clear()
 	return a.PrintResult(f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) })
 }
 
@@ -136,7 +136,7 @@ func uploadLocalFiles(ctx context.Context, a *clibase.App, s *clibase.Session, p
 		return err
 	}
 	path = filepath.Clean(path)
-	files, err := clienttransfer.PreparePush(ctx, path, req.Name, p.exclude, bar.readCounter())
+	files, err := clienttransfer.PreparePush(ctx, path, req.Name, p.exclude, bar.ReadCounter())
 	if err != nil {
 		return err
 	}
@@ -146,13 +146,13 @@ func uploadLocalFiles(ctx context.Context, a *clibase.App, s *clibase.Session, p
 	if err := verifyLocalChecksum(ctx, path, files, p.sha256); err != nil {
 		return err
 	}
-	_, err = sendLocalFiles(ctx, s, path, files, req, bar)
+	_, err = SendLocalFiles(ctx, s, path, files, req, bar)
 	return err
 }
 
-// sendLocalFiles sends the files that were read from path to a node, and records the node, manifest
+// SendLocalFiles sends the files that were read from path to a node, and records the node, manifest
 // digest and source in req. It returns the number of bytes of file data that it sent.
-func sendLocalFiles(ctx context.Context, s *clibase.Session, path string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest, bar *transferProgressBar) (sent int64, err error) {
+func SendLocalFiles(ctx context.Context, s *clibase.Session, path string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest, bar *transferProgressBar) (sent int64, err error) {
 	d := files.Manifest().Digest()
 	host, _ := os.Hostname()
 	req.ManifestSha256, req.Source = d[:], strings.ToValidUTF8(host+":"+path, "?")
@@ -181,7 +181,7 @@ func sendLocalFiles(ctx context.Context, s *clibase.Session, path string, files 
 
 func dataPullCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
-	var p dataPullFlags
+	var p DataPullFlags
 	var format clibase.OutputFormat
 	cmd := &cobra.Command{
 		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: clibase.RequireArgCount(1, 2, "an artifact and an optional directory"),
@@ -208,7 +208,7 @@ indices. NAME@VERSION selects the files of one index.`,
 			if dest, err = a.AbsPath(dest); err != nil {
 				return err
 			}
-			if p.delete && !p.force {
+			if p.delete && !p.Force {
 				return clibase.InvalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
 			}
 			if p.store == "" {
@@ -220,7 +220,7 @@ indices. NAME@VERSION selects the files of one index.`,
 			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
 				return clibase.InvalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
 			}
-			return pullFromStore(cmd.Context(), a, p.store, extstore.Query{Queue: p.queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
+			return pullFromStore(cmd.Context(), a, p.store, extstore.Query{Queue: p.Queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
 		},
 	}
 	cmd.Flags().StringVar(&p.store, "store", "", storeFlagUsage)
@@ -228,45 +228,45 @@ indices. NAME@VERSION selects the files of one index.`,
 	p.addFlag(cmd)
 	format.AddFlag(cmd)
 	a.ReportDownloadsAs(cmd, &format)
-	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
+	cmd.Flags().BoolVar(&p.Force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
 	cmd.Flags().BoolVar(&p.byIndex, "by-index", false, "download the output of a job array with a directory for each index")
 	return cmd
 }
 
-// dataPullFlags holds the flags of `llmos data pull`.
-type dataPullFlags struct {
+// DataPullFlags holds the flags of `llmos data pull`.
+type DataPullFlags struct {
 	asQueueFlag
-	force, delete bool
+	Force, delete bool
 	byIndex       bool
 	tree          bool // download a checkpoint's whole directory
 	store         string
-	name          string                 // name of an existing destination; empty means the content's name
-	include       func(path string) bool // see clienttransfer.PullRequest.Include
+	Name          string                 // name of an existing destination; empty means the content's name
+	Include       func(path string) bool // see clienttransfer.PullRequest.Include
 }
 
-func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *DataPullFlags, ref *pb.ArtifactRef, dest string) error {
 	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	return downloadArtifact(ctx, a, s, c.Timeout, p, ref, dest)
+	return DownloadArtifact(ctx, a, s, c.Timeout, p, ref, dest)
 }
 
-// downloadArtifact downloads an artifact version into the directory dest, and prints the new path.
-func downloadArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+// DownloadArtifact downloads an artifact version into the directory dest, and prints the new path.
+func DownloadArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, p *DataPullFlags, ref *pb.ArtifactRef, dest string) error {
 	callCtx, cancel := context.WithTimeout(ctx, timeout) // the transfer itself has no time limit
-	list, err := listArtifacts(callCtx, s, ref.Name, p.queue)
+	list, err := ListArtifacts(callCtx, s, ref.Name, p.Queue)
 	cancel()
 	if err != nil {
 		return s.DiagnoseError(err)
 	}
-	v := findArtifactVersion(list.Artifacts[0], ref)
+	v := FindArtifactVersion(list.Artifacts[0], ref)
 	if v == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).Hint("to list the versions, run: llmos data ls %s", ref.Name)
 	}
-	source := func(v *pb.ArtifactVersion) contentSource { return artifactSource(s, v, p.queue, list.Index) }
+	source := func(v *pb.ArtifactVersion) contentSource { return artifactSource(s, v, p.Queue, list.Index) }
 	if p.byIndex || arrayoutput.IsNamedBy(ref, v) {
 		output := arrayoutput.Collect(v, slices.Values(list.Artifacts[0].Versions))
 		if err := checkOutputReachable(output, list.UnreachableVersions); err != nil {
@@ -277,7 +277,7 @@ func downloadArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, t
 	if ref.Tag != "" && arrayoutput.HasSeveralParts(v) {
 		a.Eprintf("warning: the tag %s names only the output of job %s, which is one index of a job array\n", clibase.SanitizeLine(ref.Tag), clibase.SanitizeLine(v.JobId))
 	}
-	return s.DiagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+	return s.DiagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.Name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
 }
 
 // artifactSource returns the source of a version that exists at the given state index.
@@ -302,32 +302,32 @@ type contentSource struct {
 
 // pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
 // existing destination.
-func pullContent(ctx context.Context, a *clibase.App, digest []byte, source contentSource, p *dataPullFlags, dest, name, alternative string) error {
+func pullContent(ctx context.Context, a *clibase.App, digest []byte, source contentSource, p *DataPullFlags, dest, name, alternative string) error {
 	d, err := chunk.DigestFromBytes(digest)
 	if err != nil {
 		return err
 	}
 	to := filepath.Join(dest, name)
 	_, err = os.Lstat(to)
-	if err == nil && !p.force {
+	if err == nil && !p.Force {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
 	}
-	bar := newTransferProgressBar(a)
-	defer bar.clear()
+	bar := NewTransferProgressBar(a)
+	defer bar.Clear()
 	compared := int64(0)
-	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.include,
+	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.Include,
 		OpenStream: source.read, OpenOffer: source.offer, Creds: source.creds, OnProgress: bar.update,
 		OnCompared: func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(atomic.AddInt64(&compared, n))) }})
 	if err != nil {
 		return err
 	}
-	bar.clear()
+	bar.Clear()
 	a.ReportDownload(to)
 	return nil
 }
 
-// findArtifactVersion returns the newest version in view that matches ref, or nil.
-func findArtifactVersion(view *pb.ArtifactView, ref *pb.ArtifactRef) *pb.ArtifactVersion {
+// FindArtifactVersion returns the newest version in view that matches ref, or nil.
+func FindArtifactVersion(view *pb.ArtifactView, ref *pb.ArtifactRef) *pb.ArtifactVersion {
 	number := ref.Version
 	for _, tag := range view.GetArtifact().GetTags() {
 		if ref.Tag != "" && tag.Name == ref.Tag {
@@ -354,7 +354,7 @@ type transferProgressBar struct {
 	visible   bool
 }
 
-func newTransferProgressBar(a *clibase.App) *transferProgressBar { return &transferProgressBar{a: a} }
+func NewTransferProgressBar(a *clibase.App) *transferProgressBar { return &transferProgressBar{a: a} }
 
 func (b *transferProgressBar) update(p clienttransfer.Progress) {
 	b.mu.Lock()
@@ -373,8 +373,8 @@ func (b *transferProgressBar) restart() {
 	b.startTime = time.Time{}
 }
 
-// readCounter returns a function that adds to the shown number of bytes that were read from disk.
-func (b *transferProgressBar) readCounter() func(bytes int64) {
+// ReadCounter returns a function that adds to the shown number of bytes that were read from disk.
+func (b *transferProgressBar) ReadCounter() func(bytes int64) {
 	var read atomic.Int64
 	return func(n int64) { b.setText("reading: " + humanize.CompactBytes(read.Add(n))) }
 }
@@ -388,7 +388,7 @@ func (b *transferProgressBar) setText(text string) {
 	}
 }
 
-func (b *transferProgressBar) clear() {
+func (b *transferProgressBar) Clear() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.visible {

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -34,7 +34,7 @@ func TestPagesOfVersionsAreJoined(t *testing.T) {
 		"failover to an earlier release": {0: {5, 4}, 4: want},
 	} {
 		s := &clibase.Session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
-		list, err := listArtifacts(t.Context(), s, "tokens", "")
+		list, err := ListArtifacts(t.Context(), s, "tokens", "")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"cmp"
@@ -23,7 +23,7 @@ import (
 const volumeExample = "  llmos volume create mlflow --size 20Gi\n" +
 	"  llmos run --volume mlflow -- sh -c 'date >> $LLMOS_VOLUME_MLFLOW/log'"
 
-func volumeCommand(a *clibase.App) *cobra.Command {
+func VolumeCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs", Args: clibase.RequireArgCount(0, 0, "a subcommand"),
 		Long: `Manage volumes. A volume is a directory that one task at a time can change. When the task ends, llmos
@@ -58,7 +58,7 @@ func (f *volumeFlags) selectedQueue(s *clibase.Session) string {
 	return cmp.Or(f.queue, s.ContextQueue())
 }
 
-func parseVolumeSize(text string) (int64, error) {
+func ParseVolumeSize(text string) (int64, error) {
 	size, err := jobspec.ParseBytes(text)
 	if err == nil && size == 0 {
 		err = clibase.InvalidInputf("the size limit of a volume cannot be 0").Hint("use a size such as 20Gi")
@@ -78,7 +78,7 @@ func volumeCreateCommand(a *clibase.App) *cobra.Command {
 	size := cmd.Flags().String("size", "100Gi", "limit the volume's files to `SIZE`; llmos reserves no space")
 	personal := cmd.Flags().Bool("personal", false, "allow only your own jobs to mount the volume")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		limit, err := parseVolumeSize(*size)
+		limit, err := ParseVolumeSize(*size)
 		if err != nil {
 			return err
 		}
@@ -106,7 +106,7 @@ func volumeResizeCommand(a *clibase.App) *cobra.Command {
 	}
 	f.addFlags(cmd, volumeQueueUsage)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		limit, err := parseVolumeSize(args[1])
+		limit, err := ParseVolumeSize(args[1])
 		if err != nil {
 			return err
 		}
@@ -194,7 +194,7 @@ func getStoredVolume(ctx context.Context, a *clibase.App, s *clibase.Session, ti
 	start := time.Now()
 	delay := backoff.New(minVolumePollDelay, maxVolumePollDelay)
 	for isAnnounced := false; ; {
-		view, index, err := getVolume(ctx, s, timeout, name, queue)
+		view, index, err := GetVolume(ctx, s, timeout, name, queue)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -233,7 +233,7 @@ func isJobEnding(ctx context.Context, s *clibase.Session, timeout time.Duration,
 	return err == nil && parent.Job.Spec.GetKind() == pb.JobKind_JOB_KIND_SERVICE && isEnding(parent.Job)
 }
 
-func getVolume(ctx context.Context, s *clibase.Session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+func GetVolume(ctx context.Context, s *clibase.Session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
 	if name == "" {
 		return nil, 0, clibase.InvalidInputf("the name of the volume is empty").Hint("to list the volumes, run: llmos volume ls")
 	}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
-func checkpointsCommand(a *clibase.App) *cobra.Command {
+func CheckpointsCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	var store storeFlags
@@ -59,20 +59,20 @@ func listCheckpoints(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFl
 		}
 		return a.PrintResult(f, list, func() {
 			view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: list.JobId}) // only for attempt numbers
-			showCheckpoints(a, view.GetJob(), list)
-			showStoreStatus(a, list)
-			showCheckpointProtection(a, list.Protection)
+			ShowCheckpoints(a, view.GetJob(), list)
+			ShowStoreStatus(a, list)
+			ShowCheckpointProtection(a, list.Protection)
 		})
 	})
 }
 
-func showCheckpointProtection(a *clibase.App, p *pb.CheckpointProtection) {
+func ShowCheckpointProtection(a *clibase.App, p *pb.CheckpointProtection) {
 	if p != nil {
 		a.Printf("%s\n", clibase.SanitizeLine(p.Summary))
 	}
 }
 
-func showStoreStatus(a *clibase.App, list *pb.ListCheckpointsResponse) {
+func ShowStoreStatus(a *clibase.App, list *pb.ListCheckpointsResponse) {
 	switch newest := list.StoreStatus.GetNewest(); {
 	case newest != nil && list.StoredStepOutdated:
 		a.Printf("store %s has only an earlier save of step %d; the later changes are not uploaded yet\n", clibase.SanitizeLine(newest.Location), newest.Number)
@@ -86,7 +86,7 @@ func showStoreStatus(a *clibase.App, list *pb.ListCheckpointsResponse) {
 	}
 }
 
-func showCheckpoints(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsResponse) {
+func ShowCheckpoints(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsResponse) {
 	defer func() {
 		for _, e := range list.Refused {
 			a.Eprintf("%s ago: %s\n", clibase.FormatDuration(a.SinceUnixMilli(e.TimeMs)), clibase.SanitizeLine(e.Message))

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"bytes"
@@ -126,7 +126,7 @@ func (f *dataRemoveFlags) parseArgument(arg string) (*pb.ArtifactRef, error) {
 func (f *dataRemoveFlags) remove(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef, all bool) (*pb.RemoveArtifactResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
-	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.as.queue})
+	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.as.Queue})
 }
 
 func removeNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
@@ -157,7 +157,7 @@ func removeNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session
 
 // findNamedVersions returns an artifact with only the versions that ref and --all select.
 func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef) (*pb.ArtifactView, error) {
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: f.as.queue, ReportUse: true})
+	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: f.as.Queue, ReportUse: true})
 	if err != nil {
 		return nil, err
 	}
@@ -169,7 +169,7 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *clibase.Sess
 	if f.all {
 		return view, nil
 	}
-	tagged := findArtifactVersion(view, &pb.ArtifactRef{Tag: ref.Tag})
+	tagged := FindArtifactVersion(view, &pb.ArtifactRef{Tag: ref.Tag})
 	view.Versions = slices.DeleteFunc(view.Versions, func(v *pb.ArtifactVersion) bool {
 		if ref.Tag != "" {
 			return v != tagged
@@ -270,7 +270,7 @@ func (f *dataRemoveFlags) matchesName(name string) bool {
 func selectVersions(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.queue, ReportUse: true})
+	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.Queue, ReportUse: true})
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -121,7 +121,7 @@ func describeRecovery(a *clibase.App, r *pb.RecoverVolumeResponse, verb string) 
 func recoverRestoredVolumes(ctx context.Context, a *clibase.App, s *clibase.Session, f *volumeRecoverFlags) error {
 	listCtx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
-	list, err := listAllVolumes(listCtx, s, f.queue)
+	list, err := ListAllVolumes(listCtx, s, f.queue)
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"cmp"
@@ -30,7 +30,7 @@ const maxConcurrentIndexPulls = 8
 // outputPull is a download of an array's output.
 type outputPull struct {
 	a      *clibase.App
-	flags  *dataPullFlags
+	flags  *DataPullFlags
 	output arrayoutput.Output
 	source func(*pb.ArtifactVersion) contentSource
 	merger arraymerge.Merger
@@ -60,7 +60,7 @@ func checkOutputReachable(output arrayoutput.Output, unreachable []uint64) error
 
 // pullArrayOutput downloads an output into the directory dest, and prints the new path. It downloads an
 // incomplete output too, and then fails.
-func pullArrayOutput(ctx context.Context, a *clibase.App, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *dataPullFlags, dest string) error {
+func pullArrayOutput(ctx context.Context, a *clibase.App, output arrayoutput.Output, source func(*pb.ArtifactVersion) contentSource, flags *DataPullFlags, dest string) error {
 	newest := output.Newest
 	if newest.ArrayPart == nil {
 		return clibase.InvalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).Hint("omit --by-index")
@@ -87,8 +87,8 @@ func pullArrayOutput(ctx context.Context, a *clibase.App, output arrayoutput.Out
 }
 
 func (p *outputPull) forEachPart(ctx context.Context, what string, do func(ctx context.Context, i int, part arrayoutput.Part) error) error {
-	bar := newTransferProgressBar(p.a)
-	defer bar.clear()
+	bar := NewTransferProgressBar(p.a)
+	defer bar.Clear()
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentIndexPulls)
 	var done atomic.Int32
@@ -144,7 +144,7 @@ func (p *outputPull) download(ctx context.Context, dest string) error {
 		return clibase.InvalidInputf("the name %q is not valid on this machine", name)
 	}
 	to := filepath.Join(dest, name)
-	if _, err := os.Lstat(to); err == nil && !p.flags.force {
+	if _, err := os.Lstat(to); err == nil && !p.flags.Force {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
 	}
 	// The directory keeps the finished parts of an interrupted download, which must have had the same plan.

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"bytes"
@@ -82,7 +82,7 @@ func checkArtifactQueue(ctx context.Context, s *clibase.Session, timeout time.Du
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	list, err := listArtifacts(ctx, s, name, asQueue)
+	list, err := ListArtifacts(ctx, s, name, asQueue)
 	if clibase.ExitCodeByKind[fault.Kind(err)] == clibase.ExitUnavailable {
 		return s.DiagnoseError(err)
 	}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"testing"
@@ -23,11 +23,11 @@ func TestArtifactVersionIsFoundByReference(t *testing.T) {
 	v := &pb.ArtifactView{Artifact: &pb.Artifact{Tags: []*pb.ArtifactTag{{Name: "v1", Version: 1}}}, Versions: []*pb.ArtifactVersion{
 		{Version: 2, ManifestSha256: []byte{2, 9}}, {Version: 1, ManifestSha256: []byte{1, 9}}}}
 	for want, ref := range map[uint64]*pb.ArtifactRef{2: {}, 1: {Tag: "v1"}, 0: {Tag: "v2"}} {
-		if got := findArtifactVersion(v, ref).GetVersion(); got != want {
+		if got := FindArtifactVersion(v, ref).GetVersion(); got != want {
 			t.Errorf("findArtifactVersion(%v) returned version %d, want %d", ref, got, want)
 		}
 	}
-	if got := findArtifactVersion(v, &pb.ArtifactRef{ManifestSha256: []byte{1}}).GetVersion(); got != 1 {
+	if got := FindArtifactVersion(v, &pb.ArtifactRef{ManifestSha256: []byte{1}}).GetVersion(); got != 1 {
 		t.Errorf("findArtifactVersion() by digest returned version %d, want 1", got)
 	}
 }

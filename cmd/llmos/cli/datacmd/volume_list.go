@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"cmp"
@@ -33,13 +33,13 @@ The used space is that of the last stored version, and does not include the chan
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
 			if len(args) == 0 {
-				list, err := listAllVolumes(ctx, s, f.queue)
+				list, err := ListAllVolumes(ctx, s, f.queue)
 				if err != nil {
 					return err
 				}
 				return a.PrintResult(&f.output, list, func() { showVolumes(a, list.Volumes) })
 			}
-			view, index, err := getVolume(ctx, s, f.conn.Timeout, args[0], f.selectedQueue(s))
+			view, index, err := GetVolume(ctx, s, f.conn.Timeout, args[0], f.selectedQueue(s))
 			if err != nil {
 				return err
 			}
@@ -50,8 +50,8 @@ The used space is that of the last stored version, and does not include the chan
 	return cmd
 }
 
-// listAllVolumes returns the volumes of a queue and its descendants, sorted by queue and name.
-func listAllVolumes(ctx context.Context, s *clibase.Session, queue string) (*pb.ListVolumesResponse, error) {
+// ListAllVolumes returns the volumes of a queue and its descendants, sorted by queue and name.
+func ListAllVolumes(ctx context.Context, s *clibase.Session, queue string) (*pb.ListVolumesResponse, error) {
 	all := &pb.ListVolumesResponse{}
 	for req := (&pb.ListVolumesRequest{Queue: queue, Limit: volumePageSize}); ; {
 		page, err := s.ListVolumes(ctx, req)

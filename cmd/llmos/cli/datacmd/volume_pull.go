@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -95,7 +95,7 @@ func downloadVolume(ctx context.Context, s *clibase.Session, version *pb.Artifac
 	if _, err := os.Lstat(dest); !errors.Is(err, fs.ErrNotExist) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", dest).Hint(newDirectoryHint)
 	}
-	source, err := openVolumeVersion(ctx, s, version, index)
+	source, err := OpenVolumeVersion(ctx, s, version, index)
 	if err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func extractToNewDir(ctx context.Context, source dirarchive.Source, dest string)
 	return os.Rename(staging, dest)
 }
 
-func openVolumeVersion(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
+func OpenVolumeVersion(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
 	if version == nil {
 		return dirarchive.Source{}, nil
 	}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -23,7 +23,7 @@ type queueVolumeUsage struct {
 // fetchVolumeUsage returns the usage of the volumes that the user can see, sorted by queue.
 func fetchVolumeUsage(ctx context.Context, s *clibase.Session) ([]queueVolumeUsage, error) {
 	usage := []queueVolumeUsage{}
-	list, err := listAllVolumes(ctx, s, "")
+	list, err := ListAllVolumes(ctx, s, "")
 	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_CONFLICT || kind == pb.ErrorKind_ERROR_KIND_DENIED {
 		return usage, nil // the server is from a release without volumes, or the caller may list none
 	}

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -9,10 +9,10 @@ import (
 
 const versionPageSize = 1000
 
-// listArtifacts returns the named artifact with all its versions, or all artifacts if name is empty.
+// ListArtifacts returns the named artifact with all its versions, or all artifacts if name is empty.
 // It requests the versions of a named artifact in pages, because the outputs of large arrays can
 // exceed the size limit of a message.
-func listArtifacts(ctx context.Context, s *clibase.Session, name, queue string) (*pb.ListArtifactsResponse, error) {
+func ListArtifacts(ctx context.Context, s *clibase.Session, name, queue string) (*pb.ListArtifactsResponse, error) {
 	req := &pb.ListArtifactsRequest{Name: name, AsQueue: queue, VersionLimit: versionPageSize}
 	list, err := s.ListArtifacts(ctx, req)
 	if err != nil {

@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 // and source in req.
 func importArtifactFromURL(ctx context.Context, a *clibase.App, s *clibase.Session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
 	fetch := &pb.FetchContentRequest{Url: p.sourceURL, Sha256: p.sha256, Secret: p.secret, AsQueue: req.AsQueue}
-	report := &importReporter{bar: bar, print: func(text string) { a.Eprintf("%s\n", clibase.SanitizeLine(text)) }}
+	report := &ImportReporter{Bar: bar, Print: func(text string) { a.Eprintf("%s\n", clibase.SanitizeLine(text)) }}
 	resolver := &jobinput.Resolver{API: s.ClusterServiceClient, Reporter: report}
 	use := func(last *pb.FetchProgress) error {
 		if notice := jobinput.DescribeOmittedFiles(p.sourceURL, last); notice != "" {
@@ -34,22 +34,22 @@ func importArtifactFromURL(ctx context.Context, a *clibase.App, s *clibase.Sessi
 	return resolver.FetchOnNode(ctx, req.Name, req.Queue, fetch, jobinput.MaxImportAttempts, use)
 }
 
-// importReporter is a jobinput.Reporter for the terminal.
-type importReporter struct {
-	bar   *transferProgressBar
-	print func(text string)
+// ImportReporter is a jobinput.Reporter for the terminal.
+type ImportReporter struct {
+	Bar   *transferProgressBar
+	Print func(text string)
 }
 
-func (r *importReporter) Note(text string) {
+func (r *ImportReporter) Note(text string) {
 	r.Warn(text)
-	r.bar.restart() // a note precedes each download
+	r.Bar.restart() // a note precedes each download
 }
 
-func (r *importReporter) Warn(text string) {
-	r.bar.clear()
-	r.print(text)
+func (r *ImportReporter) Warn(text string) {
+	r.Bar.Clear()
+	r.Print(text)
 }
 
-func (r *importReporter) Progress(bytes, total int64) {
-	r.bar.update(clienttransfer.Progress{Bytes: bytes, Total: total, Moved: bytes, Wire: bytes})
+func (r *ImportReporter) Progress(bytes, total int64) {
+	r.Bar.update(clienttransfer.Progress{Bytes: bytes, Total: total, Moved: bytes, Wire: bytes})
 }

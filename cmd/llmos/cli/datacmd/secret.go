@@ -1,4 +1,4 @@
-package cli
+package datacmd
 
 import (
 	"bytes"
@@ -29,8 +29,8 @@ import (
 
 const secretExample = "  llmos secret set vision/hf-token < ~/.cache/huggingface/token\n  llmos run --secret HF_TOKEN=hf-token:env --queue vision -- python train.py"
 
-// secretCommand returns the `llmos secret` command.
-func secretCommand(a *clibase.App) *cobra.Command {
+// SecretCommand returns the `llmos secret` command.
+func SecretCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: clibase.RequireArgCount(0, 0, "a subcommand"), Example: secretExample,
 		Long: `Manage secrets, such as access tokens and passwords. A secret belongs to a queue, and jobs in that
 queue and its child queues can use the secret. A personal secret belongs to you, and only your own

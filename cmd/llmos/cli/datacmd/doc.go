@@ -1,0 +1,2 @@
+// Package datacmd implements the commands for artifacts, volumes, checkpoints, secrets and transfers.
+package datacmd
