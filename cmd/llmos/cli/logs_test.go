@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/logscmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
 )
@@ -17,7 +18,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 	const zero, one = "train-1.e2.r0", "train-1.e2.r1"
 	s := &fakeServer{logs: []*pb.LogChunk{
 		{TaskId: zero, Data: []byte("a\nb"), TimeMs: 1000}, {TaskId: one, Rank: 1, Data: []byte("\"x\"\n"), Stderr: true, TimeMs: 2000},
-		{Rank: allRanks, Note: "attempt 2 was preempted"}, {TaskId: zero, Data: []byte("c\n"), Offset: 3, TimeMs: 3000}}}
+		{Rank: logscmd.AllRanks, Note: "attempt 2 was preempted"}, {TaskId: zero, Data: []byte("c\n"), Offset: 3, TimeMs: 3000}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	if code := run(t.Context(), a, strings.Fields("logs -o json train-1")); code != 0 || errOut.Len() > 0 {
 		t.Fatalf("llmos logs -o json exited with code %d and stderr %q, want code 0 and no stderr", code, errOut)
@@ -63,7 +64,7 @@ func TestLogsFollowReturnsJobExitCode(t *testing.T) {
 		if job.Job.State = state; state == pb.JobState_JOB_STATE_FAILED {
 			job.Job.ExitCode, job.Job.Reason = 42, "rank 0: exit 42"
 		}
-		s := &fakeServer{job: job, logs: []*pb.LogChunk{{Rank: allRanks, Note: "attempt 1 lost a node"}, {TaskId: "train-1.e2.r1", Rank: 1, Data: []byte("hello\n"), End: true}}}
+		s := &fakeServer{job: job, logs: []*pb.LogChunk{{Rank: logscmd.AllRanks, Note: "attempt 1 lost a node"}, {TaskId: "train-1.e2.r1", Rank: 1, Data: []byte("hello\n"), End: true}}}
 		a, out, errOut, _ := startFakeServer(t, s)
 		if code := run(t.Context(), a, strings.Fields("logs -f train-1")); code != want || out.String() != "[1] hello\n" || !strings.Contains(errOut.String(), "llmos: attempt 1 lost a node\n") {
 			t.Errorf("llmos logs -f in state %v: exit code %d, want %d with the log line and the server's note\nstdout: %s\nstderr: %s",

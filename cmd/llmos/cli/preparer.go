@@ -6,6 +6,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobinput"
@@ -30,7 +31,7 @@ func newJobPreparer(a *clibase.App, s *clibase.Session, flags *specFlags, timeou
 			LookupEnv:     a.LookupEnv,
 			PrintNotice:   func(text string) { a.Eprintf("%s\n", text) },
 			PrintWarnings: a.PrintWarnings,
-			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return followBuild(ctx, a, s, id) },
+			FollowBuild:   func(ctx context.Context, id string) (*pb.Job, error) { return logscmd.FollowBuild(ctx, a, s, id) },
 			NewUpload:     func() submit.Upload { return newUpload(a, s) },
 			NewImportReporter: func(printLine func(string)) (jobinput.Reporter, func()) {
 				bar := datacmd.NewTransferProgressBar(a)

@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
 )
@@ -42,7 +43,7 @@ func commandsByGroup() map[string][]commandFactory {
 			{"build-env", buildEnvCommand}, {"prepare-project", prepareProjectCommand},
 		},
 		"inspect": {
-			{"ps", psCommand}, {"logs", logsCommand}, {"why", whyCommand}, {"pull", pullCommand}, {"top", topCommand},
+			{"ps", psCommand}, {"logs", logscmd.LogsCommand}, {"why", whyCommand}, {"pull", pullCommand}, {"top", topCommand},
 			{"report", reportCommand}, {"forecast", forecastCommand}, {"history", historyCommand}, {"console", consoleCommand},
 			{"runs", runsCommand}, {"tensorboard", tensorboardCommand},
 			{"notify", notifyCommand},

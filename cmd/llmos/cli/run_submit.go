@@ -9,6 +9,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/jobview"
+	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -101,7 +102,7 @@ func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Sessio
 			tasks += int(role.Count)
 		}
 		if r.follow {
-			printBuildLogs(ctx, a, s, spec, &pb.ReadLogsRequest{Follow: true})
+			logscmd.PrintBuildLogs(ctx, a, s, spec, &pb.ReadLogsRequest{Follow: true})
 		}
 		err := waitForJob(ctx, a, s, ids[i], tasks > 1 || spec.Array != nil, r.follow, r.output.JSON)
 		if first == nil {

@@ -10,6 +10,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/jobview"
+	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -179,8 +180,8 @@ func waitForJob(ctx context.Context, a *clibase.App, s *clibase.Session, job str
 		if asJSON { // reserve standard output for the JSON
 			to.Out, to.OutTTY = a.ErrOut, a.ErrTTY
 		}
-		w.Log = newLogView(&to, labels, true, false)
-		go func() { logs <- followJobLogs(logCtx, a, s, job, w.Log) }()
+		w.Log = logscmd.NewLogView(&to, labels, true, false)
+		go func() { logs <- logscmd.FollowJobLogs(logCtx, a, s, job, w.Log) }()
 	} else {
 		logs <- nil
 	}

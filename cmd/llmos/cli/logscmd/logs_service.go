@@ -1,4 +1,4 @@
-package cli
+package logscmd
 
 import (
 	"cmp"
@@ -36,7 +36,7 @@ func printServiceLogs(ctx context.Context, a *clibase.App, s *clibase.Session, v
 		a.Eprintf("service %s currently has no replicas; to see the reason, run: llmos why %s\n", id, id)
 		return nil
 	}
-	l := &replicaLogReader{session: s, req: req, view: newLogView(a, true, req.Follow, false), started: map[string]bool{}}
+	l := &replicaLogReader{session: s, req: req, view: NewLogView(a, true, req.Follow, false), started: map[string]bool{}}
 	if req.Follow {
 		defer l.view.StartAutoRefresh()()
 	}
@@ -71,9 +71,9 @@ func printServiceLogs(ctx context.Context, a *clibase.App, s *clibase.Session, v
 // printRunLogs prints the logs of a job and of the replicas of the job's services.
 func printRunLogs(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.JobView, req *pb.ReadLogsRequest) error {
 	if job.Job.State == pb.JobState_JOB_STATE_PENDING && job.Job.Epoch == 0 {
-		explainEmptyLog(ctx, a, s, job.Job, allRanks)
+		explainEmptyLog(ctx, a, s, job.Job, AllRanks)
 	}
-	l := &replicaLogReader{session: s, req: req, named: true, view: newLogView(a, true, req.Follow, false), started: map[string]bool{}}
+	l := &replicaLogReader{session: s, req: req, named: true, view: NewLogView(a, true, req.Follow, false), started: map[string]bool{}}
 	if req.Follow {
 		defer l.view.StartAutoRefresh()()
 	}

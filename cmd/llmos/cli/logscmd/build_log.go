@@ -1,4 +1,4 @@
-package cli
+package logscmd
 
 import (
 	"context"
@@ -15,9 +15,9 @@ import (
 
 // This file shows the progress of the jobs that build environments.
 
-// followBuild copies the log of a build job to standard error, and returns the job once it has finished.
-func followBuild(ctx context.Context, a *clibase.App, s *clibase.Session, id string) (*pb.Job, error) {
-	job, err := streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true})
+// FollowBuild copies the log of a build job to standard error, and returns the job once it has finished.
+func FollowBuild(ctx context.Context, a *clibase.App, s *clibase.Session, id string) (*pb.Job, error) {
+	job, err := streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: AllRanks, Follow: true})
 	if ctx.Err() != nil {
 		a.Eprintf("detached; job %s continues to install the dependencies\n", id)
 		return nil, clibase.ExitStatus(clibase.ExitInterrupted)
@@ -25,11 +25,11 @@ func followBuild(ctx context.Context, a *clibase.App, s *clibase.Session, id str
 	return job, s.DiagnoseError(err)
 }
 
-// printBuildLogs copies the logs of the jobs that build a job's environments to standard error.
-func printBuildLogs(ctx context.Context, a *clibase.App, s *clibase.Session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
+// PrintBuildLogs copies the logs of the jobs that build a job's environments to standard error.
+func PrintBuildLogs(ctx context.Context, a *clibase.App, s *clibase.Session, spec *pb.JobSpec, req *pb.ReadLogsRequest) {
 	for _, id := range jobspec.EnvironmentBuilds(spec) {
 		// The job's own log matters more, and the build may have been deleted.
-		_, _ = streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs})
+		_, _ = streamBuild(ctx, a, s, &pb.ReadLogsRequest{JobId: id, Rank: AllRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs})
 	}
 }
 

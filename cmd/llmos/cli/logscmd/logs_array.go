@@ -1,4 +1,4 @@
-package cli
+package logscmd
 
 import (
 	"context"
@@ -25,7 +25,7 @@ func printArrayLogs(ctx context.Context, a *clibase.App, s *clibase.Session, job
 			return nil
 		}
 	}
-	v := newLogView(a, true, req.Follow, false)
+	v := NewLogView(a, true, req.Follow, false)
 	if req.Follow {
 		defer v.StartAutoRefresh()()
 	}
@@ -43,10 +43,10 @@ func readArrayLogs(ctx context.Context, s *clibase.Session, job *pb.Job, which i
 	})
 }
 
-// followJobLogs streams a job's logs to v until the job finishes.
-func followJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, id string, v *logview.TextPrinter) error {
+// FollowJobLogs streams a job's logs to v until the job finishes.
+func FollowJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, id string, v *logview.TextPrinter) error {
 	stopFollowing := v.StartAutoRefresh()
-	req := &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: true}
+	req := &pb.ReadLogsRequest{JobId: id, Rank: AllRanks, Follow: true}
 	view, err := s.FindJob(ctx, id)
 	if array := view.GetJob().GetSpec().GetArray(); err == nil && array != nil {
 		err = readArrayLogs(ctx, s, view.Job, indices.Of(array), req, v)

@@ -1,4 +1,4 @@
-package cli
+package logscmd
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ import (
 	"llmos/server/logview"
 )
 
-const allRanks = -1 // selects every task of a job
+const AllRanks = -1 // selects every task of a job
 
 const logsLong = `Print the output of a job's tasks. The tasks' standard output goes to standard output, and their
 standard error goes to standard error.
@@ -42,7 +42,7 @@ with --raw. Output to a pipe or file is not filtered.
 With -o json, each log line is a JSON object. Some JSON log lines contain a cursor, which marks a
 position in the log. Pass a cursor to --cursor to continue reading from that position.`
 
-func logsCommand(a *clibase.App) *cobra.Command {
+func LogsCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	var cursor string
@@ -54,7 +54,7 @@ func logsCommand(a *clibase.App) *cobra.Command {
 		Example: "  llmos logs train-1\n  llmos logs -f --rank 0 train-1\n  llmos logs --tail 20 train\n  llmos logs --failed sweep\n  llmos logs -t --since 10m train\n  llmos logs -o json --cursor 1.5120.4800 train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
-			case req.Rank < allRanks:
+			case req.Rank < AllRanks:
 				return clibase.InvalidInputf("invalid --rank %d: must be -1 or greater", req.Rank).Hint("ranks start at 0; use -1 for all ranks")
 			case req.TailLines < 0:
 				return clibase.InvalidInputf("invalid --tail %d: must not be negative", req.TailLines)
@@ -75,7 +75,7 @@ func logsCommand(a *clibase.App) *cobra.Command {
 	f.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.BoolVarP(&req.Follow, "follow", "f", false, "stream the logs until the job ends, and exit with the job's exit code")
-	flags.Int32Var(&req.Rank, "rank", allRanks, "show only the logs of rank `N`; the value -1 shows all ranks")
+	flags.Int32Var(&req.Rank, "rank", AllRanks, "show only the logs of rank `N`; the value -1 shows all ranks")
 	flags.Int64Var(&req.TailLines, "tail", 0, "show only the last `N` lines (default: all lines)")
 	times.addFlags(flags)
 	flags.BoolVar(&failed, "failed", false, "for a job array, show only the logs of jobs that ended without succeeding")
@@ -115,7 +115,7 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 		id := view.GetJob().GetId()
 		return clibase.InvalidInputf("-o json prints the logs of a single job, but %s is a job array", id).Hint("to print the logs of one array job, run: llmos logs -o json %s_%d", id, indices.Of(array).Min())
 	}
-	if raw && (tasks > 1 && req.Rank == allRanks || asJSON || a.LogTimes.Enabled()) {
+	if raw && (tasks > 1 && req.Rank == AllRanks || asJSON || a.LogTimes.Enabled()) {
 		return clibase.InvalidInputf("--raw prints the unmodified output of a single rank, and cannot be used with several ranks, -o json, --since or --timestamps").Hint("select one rank and omit the other flags, as in: --rank 0 --raw")
 	}
 	if int(req.Rank) >= tasks {
@@ -123,14 +123,14 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 	}
 	req.JobId = view.GetJob().GetId()
 	if view.Job.Epoch == 0 && !asJSON && !raw { // after the start, only the job's own output is of interest
-		printBuildLogs(ctx, a, s, view.Job.Spec, req)
+		PrintBuildLogs(ctx, a, s, view.Job.Spec, req)
 	}
 	if array != nil {
 		err = printArrayLogs(ctx, a, s, view.Job, req, failed)
-	} else if len(view.ServiceIds) > 0 && req.Rank == allRanks && req.Epoch == 0 && len(req.Offsets) == 0 && !asJSON && !raw {
+	} else if len(view.ServiceIds) > 0 && req.Rank == AllRanks && req.Epoch == 0 && len(req.Offsets) == 0 && !asJSON && !raw {
 		err = printRunLogs(ctx, a, s, view, req)
 	} else {
-		err = printLogsOrExplainEmpty(ctx, a, s, view.Job, req, req.Rank == allRanks && tasks > 1, asJSON, raw)
+		err = printLogsOrExplainEmpty(ctx, a, s, view.Job, req, req.Rank == AllRanks && tasks > 1, asJSON, raw)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil && req.Follow:
@@ -156,7 +156,7 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 func printLogsOrExplainEmpty(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON, raw bool) error {
 	first := req.Epoch == 0 && len(req.Offsets) == 0 && job.GetEpoch() == 0
 	if req.Follow && first && job.GetState() == pb.JobState_JOB_STATE_PENDING {
-		explainEmptyLog(ctx, a, s, job, allRanks)
+		explainEmptyLog(ctx, a, s, job, AllRanks)
 	}
 	nothing, err := printJobLogs(ctx, a, s, req, labels, asJSON, raw)
 	if err == nil && nothing && !req.Follow && len(req.Offsets) == 0 {
@@ -169,7 +169,7 @@ func printLogsOrExplainEmpty(ctx context.Context, a *clibase.App, s *clibase.Ses
 func printJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.ReadLogsRequest, labels, asJSON, raw bool) (nothing bool, err error) {
 	var p logPrinter = logview.NewJSONPrinter(a.Out, a.Now, req)
 	if !asJSON {
-		v := newLogView(a, labels, req.Follow, raw)
+		v := NewLogView(a, labels, req.Follow, raw)
 		if req.Follow {
 			defer v.StartAutoRefresh()()
 		}
@@ -192,9 +192,9 @@ type logPrinter interface {
 	Close() error
 }
 
-// newLogView returns a text printer that writes the tasks' standard output and standard error to
+// NewLogView returns a text printer that writes the tasks' standard output and standard error to
 // the corresponding streams of the CLI.
-func newLogView(a *clibase.App, labels, live, raw bool) *logview.TextPrinter {
+func NewLogView(a *clibase.App, labels, live, raw bool) *logview.TextPrinter {
 	return logview.NewTextPrinter(logview.Options{Out: a.Out, Err: a.ErrOut, OutTTY: a.OutTTY, ErrTTY: a.ErrTTY, Columns: a.TerminalWidth,
 		Color: a.Getenv("NO_COLOR") == "" && a.Getenv("TERM") != "dumb", Labels: labels, Live: live, Raw: raw, Times: a.LogTimes, EditMessage: a.AddClusterFlags})
 }
@@ -203,7 +203,7 @@ func newLogView(a *clibase.App, labels, live, raw bool) *logview.TextPrinter {
 func areTasksUnstarted(ctx context.Context, s *clibase.Session, job *pb.Job, rank int32) (unstarted bool) {
 	view, _ := s.GetJob(ctx, &pb.GetJobRequest{JobId: job.GetId()}) // an error leaves no tasks
 	for _, t := range view.GetTasks() {
-		if t.Epoch != job.GetEpoch() || rank != allRanks && t.Rank != rank {
+		if t.Epoch != job.GetEpoch() || rank != AllRanks && t.Rank != rank {
 			continue
 		}
 		if unstarted = t.State == pb.TaskState_TASK_STATE_ASSIGNED; !unstarted {
@@ -216,7 +216,7 @@ func areTasksUnstarted(ctx context.Context, s *clibase.Session, job *pb.Job, ran
 // explainEmptyLog prints why a job has no output.
 func explainEmptyLog(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, rank int32) {
 	who := job.GetId()
-	if rank != allRanks {
+	if rank != AllRanks {
 		who = fmt.Sprintf("rank %d of %s", rank, who)
 	}
 	switch state := job.GetState(); {
