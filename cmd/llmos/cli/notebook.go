@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
@@ -157,7 +158,7 @@ func (s *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 		defer close(shown)
 		s.printAndOpenURL(joined, "http://"+net.JoinHostPort("127.0.0.1", strconv.Itoa(local)), token)
 	}()
-	err = forwardPorts(joined, s.a, &s.flags.conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
+	err = execcmd.ForwardPorts(joined, s.a, &s.flags.conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
 	why := context.Cause(joined)
 	leave(nil)
 	<-shown

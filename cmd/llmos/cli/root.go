@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
@@ -38,8 +39,8 @@ func commandsByGroup() map[string][]commandFactory {
 			{"run", runCommand}, {"plan", planCommand}, {"stop", stopCommand}, {"rm", removeCommand}, {"update", updateCommand},
 			{"wait", waitCommand}, {"signal", signalCommand}, {"give", giveCommand}, {"shell", shellCommand},
 			{"workspace", workspaceCommand}, {"notebook", notebookCommand},
-			{"exec", execCommand}, {"attach", attachCommand}, {"forward", forwardCommand},
-			{"ssh-config", sshConfigCommand}, {"ssh-proxy", sshProxyCommand}, {"sftp-server", sftpServerCommand},
+			{"exec", execcmd.ExecCommand}, {"attach", execcmd.AttachCommand}, {"forward", execcmd.ForwardCommand},
+			{"ssh-config", execcmd.SSHConfigCommand}, {"ssh-proxy", execcmd.SSHProxyCommand}, {"sftp-server", execcmd.SFTPServerCommand},
 			{"build-env", buildEnvCommand}, {"prepare-project", prepareProjectCommand},
 		},
 		"inspect": {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -98,13 +99,13 @@ func startShell(ctx context.Context, a *clibase.App, s *clibase.Session, f *shel
 	}
 	job := resp.JobId
 	if err := waitForShellJobStart(ctx, a, s, job); err != nil {
-		stopOrDetachShellJob(a, s, job, true)
+		execcmd.StopOrDetachShellJob(a, s, job, true)
 		return err
 	}
 	a.Eprintf("%s is running; exit the shell to stop the job\n", job)
-	err = execInTask(ctx, a, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
+	err = execcmd.ExecInTask(ctx, a, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
 	if !taskattach.IsJobEnding(err) {
-		stopOrDetachShellJob(a, s, job, execExitedOnItsOwn(ctx, err) && !f.keep)
+		execcmd.StopOrDetachShellJob(a, s, job, execcmd.ExecExitedOnItsOwn(ctx, err) && !f.keep)
 	}
 	return err
 }

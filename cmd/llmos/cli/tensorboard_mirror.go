@@ -11,6 +11,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/taskattach"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -175,7 +176,7 @@ func (m *eventMirror) connect(ctx context.Context, id string, r *mirroredRun) (e
 	remote := *m.a
 	remote.In, remote.Out, remote.ErrOut = requests, responsesEnd, io.Discard
 	go func() {
-		err := execInTask(ctx, &remote, m.s, &pb.ExecStart{JobId: id, Rank: m.rank, Command: taskattach.SFTPServerCommand()}, false)
+		err := execcmd.ExecInTask(ctx, &remote, m.s, &pb.ExecStart{JobId: id, Rank: m.rank, Command: taskattach.SFTPServerCommand()}, false)
 		requests.CloseWithError(err)
 		responsesEnd.CloseWithError(err)
 	}()

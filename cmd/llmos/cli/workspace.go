@@ -10,6 +10,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -197,7 +198,7 @@ func joinWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, job *
 		return err
 	}
 	a.Eprintf("the workspace is already open; to stop it, run: llmos stop %s\n", job.Id)
-	return execInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: job.Id, Command: command}, true)
+	return execcmd.ExecInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: job.Id, Command: command}, true)
 }
 
 // specForExistingWorkspace returns the spec of the workspace's last job, modified by the flags.

@@ -1,4 +1,4 @@
-package cli
+package execcmd
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func forwardCommand(a *clibase.App) *cobra.Command {
+func ForwardCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	address := "127.0.0.1"
 	cmd := &cobra.Command{
@@ -35,7 +35,7 @@ code.`,
 		},
 		Example: "  llmos forward notebook-1 8888\n  llmos forward train-1.2 16006:6006",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return forwardPorts(cmd.Context(), a, &c, address, args)
+			return ForwardPorts(cmd.Context(), a, &c, address, args)
 		},
 	}
 	c.AddFlags(cmd)
@@ -50,7 +50,7 @@ type portMapping struct {
 	local, remote int
 }
 
-func forwardPorts(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, address string, args []string) error {
+func ForwardPorts(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, address string, args []string) error {
 	ports, err := parsePortMappings(args)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package cli
+package execcmd
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// attachCommand returns the `llmos attach` command, which reconnects to a detached terminal.
-func attachCommand(a *clibase.App) *cobra.Command {
+// AttachCommand returns the `llmos attach` command, which reconnects to a detached terminal.
+func AttachCommand(a *clibase.App) *cobra.Command {
 	c := &clibase.ConnectionFlags{}
 	cmd := &cobra.Command{Use: "attach [JOB[.RANK]]", Short: "Reconnect to a detached shell session", Args: clibase.RequireArgCount(0, 1, "at most one job (default: your most recent shell)"),
 		Long: `Reconnect to a terminal session that "llmos shell" or "llmos exec" started. A terminal session keeps
@@ -39,7 +39,7 @@ terminal without disconnecting another client, run "llmos exec JOB".`,
 			}
 			t, err := attachTerminal(cmd.Context(), a, s, start)
 			if t.EndsJob && !taskattach.IsJobEnding(err) {
-				stopOrDetachShellJob(a, s, start.JobId, execExitedOnItsOwn(cmd.Context(), err))
+				StopOrDetachShellJob(a, s, start.JobId, ExecExitedOnItsOwn(cmd.Context(), err))
 			}
 			return err
 		}}
@@ -47,16 +47,16 @@ terminal without disconnecting another client, run "llmos exec JOB".`,
 	return cmd
 }
 
-// execExitedOnItsOwn reports whether err means that the remote command exited, as opposed to being
+// ExecExitedOnItsOwn reports whether err means that the remote command exited, as opposed to being
 // interrupted or disconnected.
-func execExitedOnItsOwn(ctx context.Context, err error) bool {
+func ExecExitedOnItsOwn(ctx context.Context, err error) bool {
 	var status clibase.ExitStatus
 	var cut taskattach.InterruptedError
 	return err == nil || errors.As(err, &status) && !errors.As(err, &cut) && ctx.Err() == nil
 }
 
-// stopOrDetachShellJob stops the job if end is true, and otherwise prints how to reattach.
-func stopOrDetachShellJob(a *clibase.App, s *clibase.Session, job string, end bool) {
+// StopOrDetachShellJob stops the job if end is true, and otherwise prints how to reattach.
+func StopOrDetachShellJob(a *clibase.App, s *clibase.Session, job string, end bool) {
 	if !end {
 		a.Eprintf("%s is still running\n  llmos attach %s  # reconnect to the shell\n  llmos exec %s    # open another shell\n  llmos stop %s    # stop the job\n", job, job, job, job)
 		return

@@ -1,4 +1,4 @@
-package cli
+package execcmd
 
 import (
 	"context"
@@ -25,7 +25,7 @@ type execFlags struct {
 	noInput    bool // do not read standard input
 }
 
-func execCommand(a *clibase.App) *cobra.Command {
+func ExecCommand(a *clibase.App) *cobra.Command {
 	e := &execFlags{}
 	cmd := &cobra.Command{
 		Use: "exec JOB[.RANK] [-- COMMAND [ARGUMENT...]]", Short: "Run a command or a shell inside a running task",
@@ -60,7 +60,7 @@ use -n so that the command does not consume the loop's input.`,
 			if e.noInput {
 				a.In = strings.NewReader("")
 			}
-			return execInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: id, Rank: rank, Command: args[1:]}, !e.noTerminal)
+			return ExecInTask(cmd.Context(), a, s, &pb.ExecStart{JobId: id, Rank: rank, Command: args[1:]}, !e.noTerminal)
 		},
 	}
 	e.conn.AddFlags(cmd)
@@ -89,8 +89,8 @@ func parseJobAndRank(text string) (job string, rank int32, err error) {
 	return job, int32(n), nil
 }
 
-// execInTask runs a command inside a task, connected to the CLI's standard streams.
-func execInTask(ctx context.Context, a *clibase.App, s *clibase.Session, start *pb.ExecStart, terminal bool) error {
+// ExecInTask runs a command inside a task, connected to the CLI's standard streams.
+func ExecInTask(ctx context.Context, a *clibase.App, s *clibase.Session, start *pb.ExecStart, terminal bool) error {
 	if terminal && taskattach.InteractiveTTY(a.In, a.OutTTY) != nil {
 		start.TerminalId = clibase.NewRequestID()
 		_, err := attachTerminal(ctx, a, s, start)

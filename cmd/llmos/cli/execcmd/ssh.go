@@ -1,4 +1,4 @@
-package cli
+package execcmd
 
 import (
 	"context"
@@ -16,8 +16,8 @@ import (
 	"llmos/proto/fault"
 )
 
-// sshConfigCommand returns the `llmos ssh-config` command.
-func sshConfigCommand(a *clibase.App) *cobra.Command {
+// SSHConfigCommand returns the `llmos ssh-config` command.
+func SSHConfigCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	write := false
 	cmd := &cobra.Command{Use: "ssh-config [JOB[.RANK]...]", Short: "Set up SSH access to running jobs", Args: clibase.RequireArgCount(0, -1, "zero or more jobs"),
@@ -67,9 +67,9 @@ If you pass job names as arguments, you can connect to the named jobs without th
 	return cmd
 }
 
-// sshProxyCommand returns the hidden `llmos ssh-proxy` command, which an SSH client runs as
+// SSHProxyCommand returns the hidden `llmos ssh-proxy` command, which an SSH client runs as
 // ProxyCommand.
-func sshProxyCommand(a *clibase.App) *cobra.Command {
+func SSHProxyCommand(a *clibase.App) *cobra.Command {
 	// A configuration without --context was written for the top-level login.
 	c := clibase.ConnectionFlags{IgnoreCurrentContext: true}
 	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Connect an SSH client to a running task (used internally as ProxyCommand)", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: clibase.RequireArgCount(1, 1, "one hostname"),
@@ -95,9 +95,9 @@ func sshProxyCommand(a *clibase.App) *cobra.Command {
 	return cmd
 }
 
-// sftpServerCommand returns the hidden `llmos sftp-server` command, which runs inside a task and
+// SFTPServerCommand returns the hidden `llmos sftp-server` command, which runs inside a task and
 // serves the task's files to scp and sftp.
-func sftpServerCommand(a *clibase.App) *cobra.Command {
+func SFTPServerCommand(a *clibase.App) *cobra.Command {
 	return &cobra.Command{Use: "sftp-server", Short: "Serve SFTP on standard input and output (used internally by scp and sftp)", Hidden: true, Example: "  llmos sftp-server", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {
 			return taskattach.ServeSFTP(a.In, a.Out)

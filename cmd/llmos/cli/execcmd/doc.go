@@ -1,0 +1,2 @@
+// Package execcmd implements the commands that connect to a running task: exec, attach, forward and the SSH commands.
+package execcmd
