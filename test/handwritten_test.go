@@ -17,7 +17,7 @@ var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/slurmcli/sbatch.go":                       "batch scripts, which run byte by byte as they are",
 	"cmd/llmos/cli/run_submit.go":                        "the start of a command, which can be a binary",
 	"cmd/llmos/setup/binary.go":                          "llmos binaries and release archives",
-	"cmd/llmos/cli/tensorboard_copy.go":                  "TensorBoard's binary event files",
+	"cmd/llmos/cli/inspectcmd/tensorboard_copy.go":                  "TensorBoard's binary event files",
 	"cmd/llmos/daemon/daemonutil/init_linux.go":          "/proc/1/comm, which the kernel writes",
 	"cmd/llmos/daemon/daemonutil/sentinel_linux.go":      "/proc/1/comm, which the kernel writes",
 	"cmd/llmos/daemon/daemonutil/systemd_files.go":       "unit files, which are restored byte by byte",

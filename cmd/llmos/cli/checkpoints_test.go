@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
 )
@@ -37,13 +38,13 @@ func TestRejectedCheckpointIsReported(t *testing.T) {
 		t.Errorf("llmos checkpoints printed %q, want the suffix %q", note, want)
 	}
 	runs := &pb.Explanation{JobId: "train-1", State: pb.JobState_JOB_STATE_RUNNING, Events: []*pb.Event{refused}}
-	showExplanation(a, runs, false)
+	inspectcmd.ShowExplanation(a, runs, false)
 	if want := "train-1 is running\n" + why + "\n"; out.String() != want {
 		t.Errorf("llmos why printed %q, want %q", out, want)
 	}
 	out.Reset()
 	runs.Events = append(runs.Events, &pb.Event{Kind: "checkpoint.saved", Message: "step 40 is saved"})
-	if showExplanation(a, runs, false); strings.Contains(out.String(), "refused") {
+	if inspectcmd.ShowExplanation(a, runs, false); strings.Contains(out.String(), "refused") {
 		t.Errorf("llmos why printed %q, want no mention of the rejected checkpoint after a later save", out)
 	}
 }

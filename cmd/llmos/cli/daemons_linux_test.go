@@ -3,6 +3,7 @@ package cli
 import (
 	"testing"
 
+	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/test/harness/clitest"
 )
 
@@ -25,7 +26,7 @@ func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
 		}
 	}
 	a.LookupEnv = func(name string) (string, bool) { return "soon", name == "LLMOS_PORT_RANGE" || name == "LLMOS_SERVER" }
-	if cmd := psCommand(a); applyEnvToFlags(a, cmd) != nil {
+	if cmd := inspectcmd.PSCommand(a); applyEnvToFlags(a, cmd) != nil {
 		t.Error("applyEnvToFlags() rejected the server addresses in the environment, want success")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -86,8 +87,8 @@ func showPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...
 			a.Printf(": %s", reason)
 		}
 		a.Printf("\n")
-		showStartEstimate(a, p.GetExplanation())
-		showExplanationDetails(a, p.GetExplanation())
+		inspectcmd.ShowStartEstimate(a, p.GetExplanation())
+		inspectcmd.ShowExplanationDetails(a, p.GetExplanation())
 	} else {
 		a.Printf("%s would %s: %s\n", name, t.Colorize(clibase.ColorGreen, "start now"), formatPlanSummary(p.Tasks))
 		a.PrintTable(planTable(p.Tasks))

@@ -9,6 +9,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/cli/execcmd"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
@@ -44,10 +45,10 @@ func commandsByGroup() map[string][]commandFactory {
 			{"build-env", buildEnvCommand}, {"prepare-project", prepareProjectCommand},
 		},
 		"inspect": {
-			{"ps", psCommand}, {"logs", logscmd.LogsCommand}, {"why", whyCommand}, {"pull", pullCommand}, {"top", topCommand},
-			{"report", reportCommand}, {"forecast", forecastCommand}, {"history", historyCommand}, {"console", consoleCommand},
-			{"runs", runsCommand}, {"tensorboard", tensorboardCommand},
-			{"notify", notifyCommand},
+			{"ps", inspectcmd.PSCommand}, {"logs", logscmd.LogsCommand}, {"why", inspectcmd.WhyCommand}, {"pull", inspectcmd.PullCommand}, {"top", inspectcmd.TopCommand},
+			{"report", inspectcmd.ReportCommand}, {"forecast", inspectcmd.ForecastCommand}, {"history", inspectcmd.HistoryCommand}, {"console", inspectcmd.ConsoleCommand},
+			{"runs", inspectcmd.RunsCommand}, {"tensorboard", inspectcmd.TensorboardCommand},
+			{"notify", inspectcmd.NotifyCommand},
 		},
 		"serve": {
 			{"serve", serveCommand}, {"scale", scaleCommand}, {"rollback", rollbackCommand}, {"batch", batchCommand},

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -94,7 +95,7 @@ func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *run
 		removeWrittenFilesInput(spec.Roles[0])
 	}
 	submit.RemoveSharedGitLabels(spec)
-	if err := labelSweepRerun(ctx, s, id, spec); err != nil {
+	if err := inspectcmd.LabelSweepRerun(ctx, s, id, spec); err != nil {
 		return nil, "", s.DiagnoseError(err)
 	}
 	if spec.Array != nil && (cmd.Flags().Changed("array") || cmd.Flags().Changed("after")) {

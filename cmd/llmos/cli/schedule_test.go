@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usagereport"
@@ -159,8 +160,8 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 		showPlan(a, &pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
 			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: clitest.FixedNow.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
 	})
-	part("ps", func() { showJobs(a, exampleJobsOfAllKinds(), nil, false, false) })
-	part("ps --copies", func() { showJobs(a, exampleJobsOfAllKinds(), nil, false, true) })
+	part("ps", func() { inspectcmd.ShowJobs(a, exampleJobsOfAllKinds(), nil, false, false) })
+	part("ps --copies", func() { inspectcmd.ShowJobs(a, exampleJobsOfAllKinds(), nil, false, true) })
 	nodes := clitest.ExampleNodes()
 	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: clitest.FixedNow.UnixMilli(), StopAtMs: clitest.FixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
 	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: clitest.FixedNow.Add(-48 * time.Hour).UnixMilli()}

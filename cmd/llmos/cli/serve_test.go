@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
@@ -109,18 +110,18 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, clitest.JobRunning, &pb.ReplicaStatus{Ready: true}),
 	}}
 	a, out, _ := clitest.NewTestApp()
-	showJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, false)
+	inspectcmd.ShowJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, false)
 	out.WriteString("\n")
-	showJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, true)
+	inspectcmd.ShowJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, true)
 	out.WriteString("\n")
 	for _, v := range jobs.Jobs {
 		if v.Job.Replica != nil && len(v.Tasks) > 0 {
 			v.Progress = []*pb.Progress{{Sample: &pb.Sample{CpuMilli: 1500, MemoryBytes: 1 << 30, GpuPercent: 80, GpuMemoryBytes: 20 << 30}}}
 		}
 	}
-	b := newTopDashboard(a)
-	b.applySnapshot(topSnapshot{nodes: clitest.ExampleNodes().Nodes, jobs: jobs.Jobs})
-	b.showRanks = true
-	out.WriteString(b.render(0, 0))
+	b := inspectcmd.NewTopDashboard(a)
+	b.ApplySnapshot(inspectcmd.TopSnapshot{Nodes: clitest.ExampleNodes().Nodes, Jobs: jobs.Jobs})
+	b.ShowRanks = true
+	out.WriteString(b.Render(0, 0))
 	clitest.CheckGolden(t, "services.golden", out.String())
 }

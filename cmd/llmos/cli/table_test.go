@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/inspectcmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
 )
@@ -16,7 +17,7 @@ import (
 func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	a, out, _ := clitest.NewTestApp()
 	names := map[string]string{"n-a": "gpu-1", "n-b": "gpu-2"}
-	showJobs(a, clitest.ExampleJobs(), names, true, false)
+	inspectcmd.ShowJobs(a, clitest.ExampleJobs(), names, true, false)
 	clitest.CheckGolden(t, "ps.golden", out.String())
 	out.Reset()
 	showNodes(a, clitest.ExampleNodes(), false)
@@ -31,9 +32,9 @@ func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 		Remedy: "it starts when first-1 ends", Details: []string{"gpu-1: 1 of 4 devices are free", "gpu-2: is silent"},
 		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3, ExpectedStartMs: clitest.FixedNow.Add(72 * time.Minute).UnixMilli(),
 		Events: []*pb.Event{{TimeMs: clitest.FixedNow.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: clitest.FixedNow.UnixMilli() + 1000, Kind: "job.waits"}}}
-	showExplanation(a, isPending, false)
+	inspectcmd.ShowExplanation(a, isPending, false)
 	a.Printf("\n")
-	showExplanation(a, isPending, true)
+	inspectcmd.ShowExplanation(a, isPending, true)
 	clitest.CheckGolden(t, "why.golden", out.String())
 }
 
@@ -73,13 +74,13 @@ func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
 		jobs := clitest.ExampleJobs()
 		jobs.Jobs[0].Job.Id = "a-sweep-over-learning-rates-and-batch-sizes-of-the-large-model-17"
 		a.OutTTY, a.TerminalWidth = true, func() int { return width }
-		showJobs(a, jobs, nil, true, false)
+		inspectcmd.ShowJobs(a, jobs, nil, true, false)
 		if !strings.Contains(out.String(), "\x1b["+clibase.ColorGreen+"mrunning\x1b[0m") {
 			t.Errorf("showJobs() printed %q on a terminal, want \"running\" in green", out)
 		}
 		a.LookupEnv = func(name string) (string, bool) { return "1", name == "NO_COLOR" }
 		out.Reset()
-		showJobs(a, jobs, nil, true, false)
+		inspectcmd.ShowJobs(a, jobs, nil, true, false)
 		if shown := out.String(); !strings.Contains(shown, "a-sweep") || !strings.Contains(shown, "del-17 ") || strings.Contains(shown, "…del-17") != (width < 200) {
 			t.Errorf("showJobs() at width %d printed\n%s\nwant both ends of the long job name, shortened only below width 200",
 				width, shown)
@@ -97,8 +98,8 @@ func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
 
 func TestEmptyListsSuggestNextCommand(t *testing.T) {
 	a, out, errOut := clitest.NewTestApp()
-	showJobs(a, &pb.ListJobsResponse{}, nil, false, false)
-	showJobs(a, &pb.ListJobsResponse{}, nil, true, false)
+	inspectcmd.ShowJobs(a, &pb.ListJobsResponse{}, nil, false, false)
+	inspectcmd.ShowJobs(a, &pb.ListJobsResponse{}, nil, true, false)
 	showNodes(a, &pb.ListNodesResponse{}, false)
 	if out.Len() > 0 || strings.Count(errOut.String(), "llmos ") < 3 {
 		t.Errorf("the empty lists printed stdout %q and stderr %q, want no stdout and 3 suggested commands", out, errOut)

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"cmp"
@@ -65,7 +65,7 @@ func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *clibase.Table
 // rankTable returns a table of one job's ranks.
 func (td *topDashboard) rankTable(v *pb.JobView) *clibase.Table {
 	names := map[string]string{}
-	for _, n := range td.snapshot.nodes {
+	for _, n := range td.snapshot.Nodes {
 		names[n.GetNode().GetId()] = n.GetNode().GetName()
 	}
 	reported := map[int32]*pb.Progress{}

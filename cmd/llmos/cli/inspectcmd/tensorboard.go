@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"bufio"
@@ -25,7 +25,7 @@ const (
 // tensorBoardURLPattern matches the line that TensorBoard prints when it is ready.
 var tensorBoardURLPattern = lazyregexp.New(`^TensorBoard \S+ at (http://\S+)`)
 
-func tensorboardCommand(a *clibase.App) *cobra.Command {
+func TensorboardCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "tensorboard JOB...", Short: "Start TensorBoard for running or finished jobs", Args: clibase.RequireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
 		Long: `Start TensorBoard on your machine for the event files of jobs, and print its URL. A sweep or job array
 stands for all of its jobs. The tensorboard program must be in your PATH. TensorBoard listens on

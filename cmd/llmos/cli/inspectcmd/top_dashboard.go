@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"cmp"
@@ -80,16 +80,16 @@ func (u *resourceUsage) formatGPUUtilization() string {
 // methods do not print or make RPCs.
 type topDashboard struct {
 	a          *clibase.App
-	snapshot   topSnapshot
+	snapshot   TopSnapshot
 	replicas   map[string][]*pb.JobView // by service ID; replicas have no rows of their own
 	history    map[string][]float64     // utilization (0 to 1) by job ID, oldest first
 	sortOrder  int                      // index into topSortOrders
 	selected   int                      // index of the selected job
-	showRanks  bool                     // show the ranks of the selected job
+	ShowRanks  bool                     // show the ranks of the selected job
 	refreshErr error                    // error of the last poll
 }
 
-func newTopDashboard(a *clibase.App) *topDashboard {
+func NewTopDashboard(a *clibase.App) *topDashboard {
 	return &topDashboard{a: a, history: map[string][]float64{}}
 }
 
@@ -120,16 +120,16 @@ func sumJobUsage(v *pb.JobView) resourceUsage {
 	return u
 }
 
-// applySnapshot updates the dashboard with a new snapshot. After a failed poll, the dashboard keeps
+// ApplySnapshot updates the dashboard with a new snapshot. After a failed poll, the dashboard keeps
 // the old data and shows the error.
-func (td *topDashboard) applySnapshot(l topSnapshot) {
+func (td *topDashboard) ApplySnapshot(l TopSnapshot) {
 	if td.refreshErr = l.err; l.err != nil {
 		return
 	}
-	l.jobs, td.replicas = jobview.MergeReplicasIntoServices(l.jobs)
+	l.Jobs, td.replicas = jobview.MergeReplicasIntoServices(l.Jobs)
 	td.snapshot = l
 	past := map[string][]float64{}
-	for _, v := range l.jobs {
+	for _, v := range l.Jobs {
 		if v.GetJob().GetState() != pb.JobState_JOB_STATE_RUNNING {
 			continue
 		}
@@ -158,8 +158,8 @@ func jobUtilization(v *pb.JobView) float64 {
 func (td *topDashboard) handleKey(name string) bool {
 	switch name {
 	case "q", "esc", "ctrl+c":
-		if name == "esc" && td.showRanks {
-			td.showRanks = false
+		if name == "esc" && td.ShowRanks {
+			td.ShowRanks = false
 			return true
 		}
 		return false
@@ -168,16 +168,16 @@ func (td *topDashboard) handleKey(name string) bool {
 	case "up", "k":
 		td.selected = max(0, td.selected-1)
 	case "down", "j":
-		td.selected = min(td.selected+1, max(0, len(td.snapshot.jobs)-1))
+		td.selected = min(td.selected+1, max(0, len(td.snapshot.Jobs)-1))
 	case "enter", " ":
-		td.showRanks = !td.showRanks
+		td.ShowRanks = !td.ShowRanks
 	}
 	return true
 }
 
 // sortedJobs returns the jobs in the selected order, with running jobs first.
 func (td *topDashboard) sortedJobs() []*pb.JobView {
-	jobs := slices.Clone(td.snapshot.jobs)
+	jobs := slices.Clone(td.snapshot.Jobs)
 	isPending := func(v *pb.JobView) bool { return v.GetJob().GetState() != pb.JobState_JOB_STATE_RUNNING }
 	slices.SortStableFunc(jobs, func(x, y *pb.JobView) int {
 		if isPending(x) != isPending(y) {
@@ -191,8 +191,8 @@ func (td *topDashboard) sortedJobs() []*pb.JobView {
 	return jobs
 }
 
-// render returns the dashboard as text. A width or height of 0 means unlimited.
-func (td *topDashboard) render(width, height int) string {
+// Render returns the dashboard as text. A width or height of 0 means unlimited.
+func (td *topDashboard) Render(width, height int) string {
 	jobs := td.sortedJobs()
 	td.selected = min(td.selected, max(0, len(jobs)-1))
 	parts := []string{td.summaryLine(), td.nodeTable().Render(width, td.a.StdoutColorizer())}
@@ -201,7 +201,7 @@ func (td *topDashboard) render(width, height int) string {
 	} else {
 		parts = append(parts, td.a.RenderTable(td.jobTable(jobs, height > 0), width))
 	}
-	if td.showRanks && len(jobs) > 0 {
+	if td.ShowRanks && len(jobs) > 0 {
 		parts = append(parts, td.rankTable(jobs[td.selected]).Render(width, td.a.StdoutColorizer()))
 	}
 	lines := strings.Split(strings.TrimSuffix(strings.Join(parts, "\n"), "\n"), "\n")
@@ -219,7 +219,7 @@ func (td *topDashboard) render(width, height int) string {
 // summaryLine returns the header line with cluster-wide totals.
 func (td *topDashboard) summaryLine() string {
 	ready, devices, held := 0, 0, int64(0)
-	for _, n := range td.snapshot.nodes {
+	for _, n := range td.snapshot.Nodes {
 		if n.GetNode().GetState() == pb.NodeState_NODE_STATE_READY {
 			ready++
 		}
@@ -233,7 +233,7 @@ func (td *topDashboard) summaryLine() string {
 		}
 	}
 	running, pending := 0, 0
-	for _, v := range td.snapshot.jobs {
+	for _, v := range td.snapshot.Jobs {
 		switch v.GetJob().GetState() {
 		case pb.JobState_JOB_STATE_PENDING:
 			pending++
@@ -243,13 +243,13 @@ func (td *topDashboard) summaryLine() string {
 	}
 	t := td.a.StdoutColorizer()
 	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs allocated, jobs: %d running, %d pending\n", t.Colorize(clibase.StyleBold, td.a.Now().In(td.a.Location).Format("15:04:05")),
-		ready, humanize.Plural(len(td.snapshot.nodes), "node"), clibase.FormatMilli(held), devices, running, pending)
+		ready, humanize.Plural(len(td.snapshot.Nodes), "node"), clibase.FormatMilli(held), devices, running, pending)
 }
 
 // nodeTable returns a table of the busiest nodes and their resource usage.
 func (td *topDashboard) nodeTable() *clibase.Table {
 	uses := map[string]*resourceUsage{}
-	for _, v := range td.snapshot.jobs {
+	for _, v := range td.snapshot.Jobs {
 		for _, p := range v.Progress {
 			for _, task := range v.Tasks {
 				if task.Rank == p.Rank {
@@ -261,7 +261,7 @@ func (td *topDashboard) nodeTable() *clibase.Table {
 			}
 		}
 	}
-	nodes := slices.Clone(td.snapshot.nodes)
+	nodes := slices.Clone(td.snapshot.Nodes)
 	use := func(n *pb.NodeView) resourceUsage {
 		if u := uses[n.GetNode().GetId()]; u != nil {
 			return *u

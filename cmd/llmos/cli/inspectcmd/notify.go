@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"cmp"
@@ -26,8 +26,8 @@ const notifyExample = "  llmos notify add team --format slack --events failed,st
 	"  llmos notify add mail ann@example.com\n" +
 	"  llmos run --notify mail -- python train.py"
 
-// notifyCommand returns the `llmos notify` command.
-func notifyCommand(a *clibase.App) *cobra.Command {
+// NotifyCommand returns the `llmos notify` command.
+func NotifyCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "notify", Short: "Send notifications about jobs and nodes to webhooks, Slack or email", Args: clibase.RequireArgCount(0, 0, "a subcommand"), Example: notifyExample,
 		Long: `Send notifications when jobs finish, fail, are preempted, stall or diverge, and when nodes become
 unhealthy. A destination is a webhook or an email address that belongs to you.

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -21,7 +21,7 @@ type topFlags struct {
 	interval time.Duration
 }
 
-func topCommand(a *clibase.App) *cobra.Command {
+func TopCommand(a *clibase.App) *cobra.Command {
 	o := &topFlags{}
 	cmd := &cobra.Command{
 		Use: "top", Short: "Show live resource usage of jobs and nodes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
@@ -55,40 +55,40 @@ func runTop(ctx context.Context, a *clibase.App, s *clibase.Session, o *topFlags
 	if o.interval < 100*time.Millisecond {
 		return clibase.InvalidInputf("invalid --every %s: must be at least 100ms", o.interval).Hint("use a longer interval, or omit --every for the default of %s", defaultTopInterval)
 	}
-	fetchSnapshot := func() topSnapshot { return fetchTopSnapshot(ctx, s, o.conn.Timeout) }
+	fetchSnapshot := func() TopSnapshot { return fetchTopSnapshot(ctx, s, o.conn.Timeout) }
 	first := fetchSnapshot()
 	if first.err != nil {
 		return s.DiagnoseError(first.err)
 	}
-	b := newTopDashboard(a)
-	b.applySnapshot(first)
+	b := NewTopDashboard(a)
+	b.ApplySnapshot(first)
 	if o.once || !a.OutTTY {
 		width := 0
 		if a.OutTTY {
 			width = a.TerminalWidth()
 		}
-		a.PrintData("%s", b.render(width, 0))
+		a.PrintData("%s", b.Render(width, 0))
 		return nil
 	}
 	return runInteractiveTop(ctx, a, b, fetchSnapshot, o.interval)
 }
 
-// topSnapshot is the result of one poll of the cluster.
-type topSnapshot struct {
-	nodes []*pb.NodeView
-	jobs  []*pb.JobView
+// TopSnapshot is the result of one poll of the cluster.
+type TopSnapshot struct {
+	Nodes []*pb.NodeView
+	Jobs  []*pb.JobView
 	err   error
 }
 
-func fetchTopSnapshot(ctx context.Context, s *clibase.Session, timeout time.Duration) topSnapshot {
+func fetchTopSnapshot(ctx context.Context, s *clibase.Session, timeout time.Duration) TopSnapshot {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{})
 	if err != nil {
-		return topSnapshot{err: err}
+		return TopSnapshot{err: err}
 	}
 	jobs, err := fetchTopJobs(ctx, s)
-	return topSnapshot{nodes: nodes.GetNodes(), jobs: jobs, err: err}
+	return TopSnapshot{Nodes: nodes.GetNodes(), Jobs: jobs, err: err}
 }
 
 // fetchTopJobs returns all unfinished jobs. Pending reasons are expensive for the server, so only

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ import (
 
 // exampleTopSnapshot returns a snapshot of ExampleJobs and ExampleNodes that includes the resource
 // usage of their tasks.
-func exampleTopSnapshot() topSnapshot {
+func exampleTopSnapshot() TopSnapshot {
 	jobs := clitest.ExampleJobs().Jobs[:3]
 	sample := func(cpu, mem, gpuMem int64, percent int32) *pb.Sample {
 		return &pb.Sample{CpuMilli: cpu, MemoryBytes: mem << 20, GpuMemoryBytes: gpuMem << 30, GpuPercent: percent}
@@ -24,28 +24,28 @@ func exampleTopSnapshot() topSnapshot {
 	train.Progress[0].Sample.Disk, train.Progress[0].Sample.Network = &pb.Rate{InBytesPerS: 310 << 20, OutBytesPerS: 700}, &pb.Rate{InBytesPerS: 2 << 30, OutBytesPerS: 2 << 30}
 	train.Progress[1].Sample.Disk = &pb.Rate{}
 	jobs[1].Progress = []*pb.Progress{{Rank: 0, Sample: sample(200, 64, 0, -1)}}
-	return topSnapshot{nodes: clitest.ExampleNodes().Nodes, jobs: jobs}
+	return TopSnapshot{Nodes: clitest.ExampleNodes().Nodes, Jobs: jobs}
 }
 
 // TestTopCommandRendersJobsAndRanks checks the job list and the per-rank view of llmos top without a
 // terminal.
 func TestTopCommandRendersJobsAndRanks(t *testing.T) {
 	a, _, _ := clitest.NewTestApp()
-	b := newTopDashboard(a)
+	b := NewTopDashboard(a)
 	for range 3 {
-		b.applySnapshot(exampleTopSnapshot())
+		b.ApplySnapshot(exampleTopSnapshot())
 	}
-	text := b.render(0, 0)
+	text := b.Render(0, 0)
 	b.handleKey("enter")
-	clitest.CheckGolden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
+	clitest.CheckGolden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.Render(0, 0))
 }
 
 func TestTopCommandRespondsToNavigationKeys(t *testing.T) {
 	a, _, _ := clitest.NewTestApp()
-	b := newTopDashboard(a)
-	b.applySnapshot(exampleTopSnapshot())
+	b := NewTopDashboard(a)
+	b.ApplySnapshot(exampleTopSnapshot())
 	chosen := func() string {
-		for _, line := range strings.Split(b.render(120, 40), "\n") {
+		for _, line := range strings.Split(b.Render(120, 40), "\n") {
 			if id, marked := strings.CutPrefix(line, "▸"); marked {
 				return strings.Fields(id)[0]
 			}
@@ -65,10 +65,10 @@ func TestTopCommandRespondsToNavigationKeys(t *testing.T) {
 	if b.sortOrder != 0 {
 		t.Errorf("sortOrder = %d after a full cycle of sort orders, want 0", b.sortOrder)
 	}
-	if b.handleKey("enter"); !b.showRanks {
+	if b.handleKey("enter"); !b.ShowRanks {
 		t.Error("showRanks = false after the enter key, want true")
 	}
-	if !b.handleKey("esc") || b.showRanks || b.handleKey("q") || b.handleKey("ctrl+c") {
+	if !b.handleKey("esc") || b.ShowRanks || b.handleKey("q") || b.handleKey("ctrl+c") {
 		t.Error("handleKey() mishandled an exit key: want esc to close the rank view, and q and ctrl+c to quit")
 	}
 }
@@ -85,11 +85,11 @@ func TestTerminalInputIsDecodedIntoKeys(t *testing.T) {
 // height, and that a failed poll leaves the previous data on the screen.
 func TestTopCommandFitsTerminalSize(t *testing.T) {
 	a, _, _ := clitest.NewTestApp()
-	b := newTopDashboard(a)
-	b.applySnapshot(exampleTopSnapshot())
-	b.applySnapshot(topSnapshot{err: errors.New("nobody answers")})
+	b := NewTopDashboard(a)
+	b.ApplySnapshot(exampleTopSnapshot())
+	b.ApplySnapshot(TopSnapshot{err: errors.New("nobody answers")})
 	for _, size := range [][2]int{{100, 30}, {120, 8}, {160, 40}} {
-		text := b.render(size[0], size[1])
+		text := b.Render(size[0], size[1])
 		lines := strings.Split(text, "\n")
 		if len(lines) > size[1] {
 			t.Errorf("llmos top rendered %d lines, want at most %d", len(lines), size[1])

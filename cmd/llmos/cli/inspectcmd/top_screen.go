@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -32,7 +32,7 @@ const keyReadBufferSize = 64
 //
 // It uses no TUI library. The available libraries query the terminal's colors at program start,
 // which would affect every command and consume typed input.
-func runInteractiveTop(ctx context.Context, a *clibase.App, b *topDashboard, fetchSnapshot func() topSnapshot, every time.Duration) error {
+func runInteractiveTop(ctx context.Context, a *clibase.App, b *topDashboard, fetchSnapshot func() TopSnapshot, every time.Duration) error {
 	in, isFile := a.In.(*os.File)
 	if !isFile || !term.IsTerminal(int(in.Fd())) {
 		return clibase.InvalidInputf("llmos top is interactive, but standard input is not a terminal").Hint("to print one snapshot, run: llmos top --once")
@@ -48,7 +48,7 @@ func runInteractiveTop(ctx context.Context, a *clibase.App, b *topDashboard, fet
 	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	keys, snapshots := make(chan string, 16), make(chan topSnapshot, 1)
+	keys, snapshots := make(chan string, 16), make(chan TopSnapshot, 1)
 	go readKeystrokes(ctx, in, keys)
 	go pollTopSnapshots(ctx, fetchSnapshot, every, snapshots)
 	resized := make(chan struct{}, 1)
@@ -65,7 +65,7 @@ func runInteractiveTop(ctx context.Context, a *clibase.App, b *topDashboard, fet
 			return nil
 		case <-resized:
 		case l := <-snapshots:
-			b.applySnapshot(l)
+			b.ApplySnapshot(l)
 		case key, open := <-keys:
 			if !open || !b.handleKey(key) {
 				return nil
@@ -79,13 +79,13 @@ func drawTop(a *clibase.App, b *topDashboard, tty *os.File) {
 	if err != nil {
 		width, height = clibase.DefaultTerminalWidth, 24
 	}
-	text := strings.ReplaceAll(b.render(width, height), "\n", ansiClearToLineEnd+"\r\n")
+	text := strings.ReplaceAll(b.Render(width, height), "\n", ansiClearToLineEnd+"\r\n")
 	fmt.Fprint(a.UnfilteredOut(), ansiCursorHome)
 	a.PrintData("%s%s%s", text, ansiClearToLineEnd, ansiClearToScreenEnd)
 }
 
 // pollTopSnapshots sends a new snapshot at every interval until ctx is canceled.
-func pollTopSnapshots(ctx context.Context, fetchSnapshot func() topSnapshot, every time.Duration, snapshots chan<- topSnapshot) {
+func pollTopSnapshots(ctx context.Context, fetchSnapshot func() TopSnapshot, every time.Duration, snapshots chan<- TopSnapshot) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"cmp"
@@ -23,7 +23,7 @@ const (
 	maxWhySites     = 8  // sites shown without -v
 )
 
-func whyCommand(a *clibase.App) *cobra.Command {
+func WhyCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	var verbose bool
@@ -46,7 +46,7 @@ Use -v to show all reasons and the job's recent events.`,
 					return err
 				}
 				return a.PrintResult(&f, answer, func() {
-					showExplanation(a, answer, verbose)
+					ShowExplanation(a, answer, verbose)
 					showFailures(a, answer.Failures, verbose)
 				})
 			})
@@ -58,7 +58,7 @@ Use -v to show all reasons and the job's recent events.`,
 	return cmd
 }
 
-func showExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
+func ShowExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
 	t := a.StdoutColorizer()
 	state := clibase.EnumDisplayName(e.State.String(), "JOB_STATE_")
 	verb := " is "
@@ -75,7 +75,7 @@ func showExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
 	for _, service := range e.Services {
 		a.Printf("service %s: %s\n", service.JobId, clibase.SanitizeLine(service.Reason))
 	}
-	showStartEstimate(a, e)
+	ShowStartEstimate(a, e)
 	if refused := lastRejectedCheckpoint(e.Events); refused != nil && !verbose {
 		a.Printf("%s\n", clibase.SanitizeLine(refused.Message))
 	}
@@ -93,7 +93,7 @@ func showExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
 		}
 		return
 	}
-	showExplanationDetails(a, e)
+	ShowExplanationDetails(a, e)
 	if len(e.Events) == 0 {
 		return
 	}
@@ -171,9 +171,9 @@ func lastRejectedCheckpoint(events []*pb.Event) (refused *pb.Event) {
 	return refused
 }
 
-// showStartEstimate prints the changes that would let a job start now, the job's queue position and
+// ShowStartEstimate prints the changes that would let a job start now, the job's queue position and
 // expected start time, and the suggested remedy.
-func showStartEstimate(a *clibase.App, e *pb.Explanation) {
+func ShowStartEstimate(a *clibase.App, e *pb.Explanation) {
 	t := a.StdoutColorizer()
 	if len(e.GetWouldStart()) > 0 {
 		a.Printf("%s %s\n", t.Colorize(clibase.StyleFaint, "could start now:"), clibase.SanitizeLine(strings.Join(e.WouldStart, "; or ")))
@@ -193,7 +193,7 @@ func showStartEstimate(a *clibase.App, e *pb.Explanation) {
 	}
 }
 
-func showExplanationDetails(a *clibase.App, e *pb.Explanation) {
+func ShowExplanationDetails(a *clibase.App, e *pb.Explanation) {
 	for _, d := range e.GetDetails() {
 		a.Printf("  - %s\n", clibase.SanitizeLine(d))
 	}

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"cmp"
@@ -41,7 +41,7 @@ func (f *psFlags) hasFilters() bool {
 	return f.user != "" || f.queue != "" || len(f.states) > 0 || len(f.labels) > 0
 }
 
-func psCommand(a *clibase.App) *cobra.Command {
+func PSCommand(a *clibase.App) *cobra.Command {
 	o := &psFlags{output: clibase.OutputFormat{HasWide: true}}
 	cmd := &cobra.Command{
 		Use: "ps [JOB...]", Short: "List jobs and services", Args: cobra.ArbitraryArgs,
@@ -88,7 +88,7 @@ add each job's owner and priority, and to prevent truncation.`,
 						showWideJobs(a, jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.copies)
 						return
 					}
-					showJobs(a, jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies)
+					ShowJobs(a, jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies)
 				})
 			})
 		},
@@ -169,7 +169,7 @@ func fetchNodeNamesIfRunning(ctx context.Context, s *clibase.Session, jobs *pb.L
 	return map[string]string{}
 }
 
-func showJobs(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
+func ShowJobs(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
 	if len(jobs.Jobs) == 0 {
 		if all {
 			a.Eprintf("no jobs found; to submit a job, run: llmos run -- echo hello\n")

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 	"llmos/server/simulate"
 )
 
-func historyCommand(a *clibase.App) *cobra.Command {
+func HistoryCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "history", Short: "Export the history of finished jobs", Args: clibase.RequireArgCount(0, 0, "the subcommand export"),
 		Long:    "Export the history of finished jobs. The servers keep finished jobs for up to one year.",

@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"cmp"
@@ -25,8 +25,8 @@ The console listens only on the loopback interface. To use the console from a re
 its port over SSH:
   ssh -L 7382:127.0.0.1:7382 HOST llmos console`
 
-// consoleCommand returns the `llmos console` command.
-func consoleCommand(a *clibase.App) *cobra.Command {
+// ConsoleCommand returns the `llmos console` command.
+func ConsoleCommand(a *clibase.App) *cobra.Command {
 	listen, readOnly := "", false
 	cmd := &cobra.Command{Use: "console", Short: "Open the web console", Long: consoleLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console\n  llmos console --read-only"}

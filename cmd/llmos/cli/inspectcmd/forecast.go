@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -45,7 +45,7 @@ type forecastFlags struct {
 	format  clibase.OutputFormat
 }
 
-func forecastCommand(a *clibase.App) *cobra.Command {
+func ForecastCommand(a *clibase.App) *cobra.Command {
 	var o forecastFlags
 	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{

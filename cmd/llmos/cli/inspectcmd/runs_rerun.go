@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -21,8 +21,8 @@ const (
 	maxRerunChain = 20
 )
 
-// labelSweepRerun records in spec that it reruns the sweep, or the run of a sweep, with the given ID.
-func labelSweepRerun(ctx context.Context, s *clibase.Session, id string, spec *pb.JobSpec) error {
+// LabelSweepRerun records in spec that it reruns the sweep, or the run of a sweep, with the given ID.
+func LabelSweepRerun(ctx context.Context, s *clibase.Session, id string, spec *pb.JobSpec) error {
 	if !jobview.IsSweep(spec) {
 		return nil
 	}

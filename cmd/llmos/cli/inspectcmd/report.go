@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -39,8 +39,8 @@ var reportPartDescriptions = []struct{ part, means string }{
 	{"unknown", "the tasks reported no steps, or their logs are gone"},
 }
 
-// reportCommand returns the `llmos report` command.
-func reportCommand(a *clibase.App) *cobra.Command {
+// ReportCommand returns the `llmos report` command.
+func ReportCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "report JOB", Short: "Break down a job's run time into training and overhead", Args: clibase.RequireArgCount(1, 1, "the ID or name of one job"), Long: reportLong,
 		Example: "  llmos report train-1\n  llmos report -o json train"}
 	var c clibase.ConnectionFlags

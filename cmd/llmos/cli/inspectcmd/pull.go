@@ -1,4 +1,4 @@
-package cli
+package inspectcmd
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func pullCommand(a *clibase.App) *cobra.Command {
+func PullCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var format clibase.OutputFormat
 	var rank int32
