@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
@@ -67,7 +68,7 @@ func removeWrittenFilesInput(role *pb.RoleSpec) {
 // its code uploaded, or with --continue the earlier job with the program of fresh.
 func prepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
 	if r.continued == "" {
-		p := newJobPreparer(a, s, &r.spec, r.conn.Timeout)
+		p := jobsubmit.NewJobPreparer(a, s, &r.spec, r.conn.Timeout)
 		p.WaitForBuilds = true
 		return fresh, p.PrepareJobs(cmd.Context(), fresh)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/test/harness/clitest"
 )
 
@@ -55,10 +56,10 @@ func TestGroupedHelpListsEveryVisibleFlagOnce(t *testing.T) {
 			}
 		})
 	}
-	for _, group := range jobFlagGroups {
-		for _, name := range group.names {
+	for _, group := range jobsubmit.JobFlagGroups {
+		for _, name := range group.Names {
 			if !known[name] {
-				t.Errorf("the group %q names --%s, which no command has", group.title, name)
+				t.Errorf("the group %q names --%s, which no command has", group.Title, name)
 			}
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/execcmd"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
@@ -69,7 +70,7 @@ func notebookCommand(a *clibase.App) *cobra.Command {
 				return clibase.InvalidInputf("%s takes at most one job", cmd.CommandPath()).Hint("omit the job to start a new notebook, or reconnect to a notebook, as in: llmos notebook notebook-1")
 			}
 			if len(args) == 1 {
-				return cmdutil.RejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle", "continue")...)
+				return cmdutil.RejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(jobsubmit.SpecFlagNames(), "idle", "continue")...)
 			}
 			if v.idleTimeout < 0 {
 				return clibase.InvalidInputf("invalid --idle %s: must not be negative", v.idleTimeout).Hint("use a duration such as 2h, or omit --idle")
@@ -93,13 +94,13 @@ func notebookCommand(a *clibase.App) *cobra.Command {
 			return s.DiagnoseError(v.connectToExisting(cmd.Context()))
 		}}
 	cmd.Flags().SortFlags = false
-	cmd.SetUsageFunc(printJobCommandUsage)
+	cmd.SetUsageFunc(jobsubmit.PrintJobCommandUsage)
 	cmd.Flags().IntVar(&v.port, "port", 0, "local `PORT` for JupyterLab (default: 8888, or a free port if 8888 is in use)")
 	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
 	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")
 	v.flags.addContinueFlag(cmd)
 	v.flags.conn.AddFlags(cmd)
-	v.flags.spec.addInteractiveFlags(cmd.Flags())
+	v.flags.spec.AddInteractiveFlags(cmd.Flags())
 	return cmd
 }
 
@@ -108,7 +109,7 @@ func (s *notebookSession) logf(format string, args ...any) { s.a.Eprintf(format+
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
 func (s *notebookSession) submitAndConnect(cmd *cobra.Command, cluster *clibase.Session) error {
-	spec, err := specForInteractiveJob(s.a, cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
+	spec, err := jobsubmit.SpecForInteractiveJob(s.a, cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}

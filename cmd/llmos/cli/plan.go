@@ -12,6 +12,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/inspectcmd"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -22,7 +23,7 @@ import (
 func planCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
-	var spec specFlags
+	var spec jobsubmit.SpecFlags
 	var listFiles bool
 	cmd := &cobra.Command{
 		Use: "plan (FILE | -- COMMAND [ARGUMENT...])", Short: "Preview how a job would be scheduled, without submitting it",
@@ -38,34 +39,34 @@ The command accepts the same job file and job flags as "llmos run".`,
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
 				return clibase.InvalidInputf("llmos plan takes one job file, but got %d arguments", len(args)).Hint("plan one file at a time, as in: llmos plan %s", args[0])
 			}
-			return validateRunArgs(a, cmd, args)
+			return jobsubmit.ValidateRunArgs(a, cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b, err := loadSubmission(a, cmd, &spec, args)
+			b, err := jobsubmit.LoadSubmission(a, cmd, &spec, args)
 			if err != nil {
 				return err
 			}
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
-				p := newJobPreparer(a, s, &spec, c.Timeout)
+				p := jobsubmit.NewJobPreparer(a, s, &spec, c.Timeout)
 				p.DryRun = true
 				p.ListsAllFiles = listFiles
-				if err := p.PrepareJobs(ctx, b.specs[0]); err != nil {
+				if err := p.PrepareJobs(ctx, b.Specs[0]); err != nil {
 					return err
 				}
-				resp, err := s.PlanJob(ctx, &pb.PlanJobRequest{Spec: b.specs[0]})
+				resp, err := s.PlanJob(ctx, &pb.PlanJobRequest{Spec: b.Specs[0]})
 				if err != nil {
-					return b.addErrorLocation(err, 0)
+					return b.AddErrorLocation(err, 0)
 				}
-				return a.PrintResult(&f, resp, func() { showPlan(a, b.specs[0], resp, p.Notes...) })
+				return a.PrintResult(&f, resp, func() { showPlan(a, b.Specs[0], resp, p.Notes...) })
 			})
 		},
 	}
 	c.AddFlags(cmd)
 	f.AddFlag(cmd)
 	cmd.Flags().SortFlags = false
-	cmd.SetUsageFunc(printJobCommandUsage)
+	cmd.SetUsageFunc(jobsubmit.PrintJobCommandUsage)
 	cmd.Flags().BoolVar(&listFiles, "files", false, "list every file that would be uploaded, even if there are more than 40")
-	spec.addFlags(cmd.Flags())
+	spec.AddFlags(cmd.Flags())
 	return cmd
 }
 

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -33,14 +34,14 @@ func prepareProjectCommand(a *clibase.App) *cobra.Command {
 			defer s.SaveAndClose()
 			role := &pb.RoleSpec{Workdir: dir, Resources: &pb.Resources{Gpus: gpus}}
 			spec := &pb.JobSpec{Queue: queue, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
-			p := newJobPreparer(a, s, &r.spec, r.conn.Timeout)
+			p := jobsubmit.NewJobPreparer(a, s, &r.spec, r.conn.Timeout)
 			if p.Cluster.InTask {
 				dir = p.PlaceFunction(cmd.Context(), role, dir)
 			} else {
 				spec.May = []string{jobspec.PermissionSubmit}
 			}
-			r.spec.sources.NoEnvironment = true
-			r.spec.setProject(role, jobspec.Project{Dir: dir}, dir)
+			r.spec.Sources.NoEnvironment = true
+			r.spec.SetProject(role, jobspec.Project{Dir: dir}, dir)
 			p.WaitForBuilds = true
 			if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 				return err

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -37,7 +38,7 @@ func newStubPreparer(t *testing.T, responses map[string]string, failures map[str
 		t.Fatal(err)
 	}
 	t.Cleanup(s.SaveAndClose)
-	return newJobPreparer(a, s, &specFlags{}, time.Minute)
+	return jobsubmit.NewJobPreparer(a, s, &jobsubmit.SpecFlags{}, time.Minute)
 }
 
 // TestResolveInputFallsBackOnOlderServer checks what an input means for user u-1 in queue red if the

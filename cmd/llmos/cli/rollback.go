@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serviceupdate"
 )
@@ -32,7 +33,7 @@ before a replica stops.`,
 			if err != nil {
 				return s.DiagnoseError(err)
 			}
-			return deployServiceRevision(cmd.Context(), a, s, o, &submission{specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec))
+			return deployServiceRevision(cmd.Context(), a, s, o, &jobsubmit.Submission{Specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec))
 		},
 	}
 	o.addFlags(cmd)

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -20,7 +21,7 @@ type runFlags struct {
 	requestID string
 	continued string // the value of --continue
 	again     string
-	spec      specFlags
+	spec      jobsubmit.SpecFlags
 }
 
 const runLong = `Submit a job from a YAML job file, or from a command that follows "--". If you pass several job
@@ -96,7 +97,7 @@ func runCommand(a *clibase.App) *cobra.Command {
 			} else if job != "" {
 				return nil
 			}
-			return validateRunArgs(a, cmd, args)
+			return jobsubmit.ValidateRunArgs(a, cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return runJobs(a, cmd, r, args) },
 	}
@@ -104,14 +105,14 @@ func runCommand(a *clibase.App) *cobra.Command {
 	r.output.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	cmd.SetUsageFunc(printJobCommandUsage)
+	cmd.SetUsageFunc(jobsubmit.PrintJobCommandUsage)
 	flags.BoolVarP(&r.wait, "wait", "w", false, "wait for the job to end, and exit with the job's exit code")
 	flags.BoolVarP(&r.follow, "follow", "f", false, "stream the job's logs until the job ends, and exit with the job's exit code")
 	flags.BoolVar(&a.StopsOnInterrupt, "stop-on-interrupt", false, "with --wait or --follow, stop the job if this command receives SIGINT or SIGTERM")
 	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")
 	flags.StringVar(&r.continued, "continue", "", "resubmit an earlier `JOB`, and start from that job's latest checkpoint")
 	flags.StringVar(&r.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
-	r.spec.addFlags(flags)
+	r.spec.AddFlags(flags)
 	return cmd
 }
 
@@ -122,7 +123,7 @@ func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) err
 	if _, job := r.earlierJob(); job != "" {
 		return resubmitJob(a, cmd, r)
 	}
-	b, err := loadSubmission(a, cmd, &r.spec, args)
+	b, err := jobsubmit.LoadSubmission(a, cmd, &r.spec, args)
 	if err != nil {
 		return err
 	}
@@ -134,20 +135,20 @@ func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) err
 		return err
 	}
 	defer s.SaveAndClose()
-	p := newJobPreparer(a, s, &r.spec, r.conn.Timeout)
+	p := jobsubmit.NewJobPreparer(a, s, &r.spec, r.conn.Timeout)
 	p.HasRequestID = r.requestID != ""
 	p.WaitsForJobs = r.wait || r.follow
-	p.LocateError = b.addErrorLocation
-	if err := p.PrepareJobs(cmd.Context(), b.specs...); err != nil {
+	p.LocateError = b.AddErrorLocation
+	if err := p.PrepareJobs(cmd.Context(), b.Specs...); err != nil {
 		return err
 	}
-	b.digests = p.Digests
+	b.Digests = p.Digests
 	if s.TaskSocket != "" {
-		clearPrivateWorkdirs(a.Getenv("HOME"), b.specs)
+		jobsubmit.ClearPrivateWorkdirs(a.Getenv("HOME"), b.Specs)
 	}
 	if s.TaskSocket != "" && !r.follow && !a.StopsOnInterrupt {
-		code, err := submitViaTaskSocket(cmd.Context(), s.TaskSocket, taskSubmitRequest{Specs: b.specs, Needs: b.dependencies, RequestID: cmp.Or(r.requestID, clibase.NewRequestID()),
-			Digests: b.digests, Wait: r.wait, JSON: r.output.JSON, Timeout: r.conn.Timeout, Out: a.Out, Warn: a.PrintWarnings})
+		code, err := jobsubmit.SubmitViaTaskSocket(cmd.Context(), s.TaskSocket, jobsubmit.TaskSubmitRequest{Specs: b.Specs, Needs: b.Dependencies, RequestID: cmp.Or(r.requestID, clibase.NewRequestID()),
+			Digests: b.Digests, Wait: r.wait, JSON: r.output.JSON, Timeout: r.conn.Timeout, Out: a.Out, Warn: a.PrintWarnings})
 		return cmp.Or(err, error(clibase.ExitStatus(code)))
 	}
 	return submitAll(cmd.Context(), a, s, r, b)
@@ -155,11 +156,11 @@ func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) err
 
 // validateWaitFlags rejects --wait and --follow for jobs that never finish, and --follow for more
 // than one job.
-func (r *runFlags) validateWaitFlags(b *submission) error {
+func (r *runFlags) validateWaitFlags(b *jobsubmit.Submission) error {
 	if !r.wait && !r.follow {
 		return nil
 	}
-	for _, spec := range b.specs {
+	for _, spec := range b.Specs {
 		switch {
 		case spec.Kind == pb.JobKind_JOB_KIND_SERVICE:
 			return clibase.InvalidInputf("--wait and --follow cannot be used with a service, because a service runs until it is stopped").Hint("to deploy the service and wait until it is ready, run: llmos serve FILE")
@@ -167,8 +168,8 @@ func (r *runFlags) validateWaitFlags(b *submission) error {
 			return clibase.InvalidInputf("--wait and --follow cannot be used with a cron job, because a cron job stays scheduled until it is stopped").Hint("omit --wait and --follow; to see the time of the next run, use: llmos ps")
 		}
 	}
-	if r.follow && len(b.specs) > 1 {
-		return clibase.InvalidInputf("--follow works with only one job, but %d jobs were specified", len(b.specs)).Hint("use --wait instead, and follow each job with: llmos logs -f JOB")
+	if r.follow && len(b.Specs) > 1 {
+		return clibase.InvalidInputf("--follow works with only one job, but %d jobs were specified", len(b.Specs)).Hint("use --wait instead, and follow each job with: llmos logs -f JOB")
 	}
 	return nil
 }

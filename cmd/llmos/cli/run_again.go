@@ -11,6 +11,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/inspectcmd"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -43,9 +44,9 @@ func resubmitJob(a *clibase.App, cmd *cobra.Command, r *runFlags) error {
 	if err != nil {
 		return err
 	}
-	b := &submission{specs: []*pb.JobSpec{spec}}
+	b := &jobsubmit.Submission{Specs: []*pb.JobSpec{spec}}
 	if r.requestID != "" {
-		b.digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec), submit.UnknownFilesDigest()}}
+		b.Digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec), submit.UnknownFilesDigest()}}
 	}
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
@@ -59,7 +60,7 @@ func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
 		return err
 	}
-	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's code and dependencies", "submit the command or the job file again", projectFlagNames...); err != nil {
+	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's code and dependencies", "submit the command or the job file again", jobsubmit.ProjectFlagNames...); err != nil {
 		return err
 	}
 	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's inputs", "submit the command or the job file again", "input"); err != nil {
@@ -126,7 +127,7 @@ func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *run
 func digestRerun(flags *pflag.FlagSet, r *runFlags, id string, spec *pb.JobSpec) []byte {
 	mode, _ := r.earlierJob()
 	text := fmt.Appendf(nil, "%s %q\n", mode, id)
-	for _, name := range specFlagNames() {
+	for _, name := range jobsubmit.SpecFlagNames() {
 		if flags.Changed(name) {
 			text = fmt.Appendf(text, "%s %q\n", name, flags.Lookup(name).Value)
 		}
@@ -163,16 +164,16 @@ func resolveRerunJob(ctx context.Context, s *clibase.Session, r *runFlags) (stri
 }
 
 // applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
-func applyFlagsToRerunSpec(a *clibase.App, set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
-	roles, err := flags.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_CONFLICT)
+func applyFlagsToRerunSpec(a *clibase.App, set jobsubmit.ChangedFlags, flags *jobsubmit.SpecFlags, spec *pb.JobSpec) error {
+	roles, err := flags.SelectRoles(set, spec, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil {
 		return err
 	}
 	oldWorkdir := roles[0].Workdir
-	errs := flags.applyFlags(a, set, spec, roles)
+	errs := flags.ApplyFlags(a, set, spec, roles)
 	moveInnerJobs(spec, oldWorkdir, roles[0].Workdir)
 	jobspec.ApplyDefaults(spec)
-	return validateSpec(spec, errs)
+	return jobsubmit.ValidateSpec(spec, errs)
 }
 
 // moveInnerJobs changes the working directory of the inner jobs that run in oldDir, unless a role

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/cli/jobview"
 	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/submit"
@@ -17,21 +18,21 @@ import (
 
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
-func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *submission) error {
-	if slices.ContainsFunc(b.specs, jobview.IsSweep) {
+func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *jobsubmit.Submission) error {
+	if slices.ContainsFunc(b.Specs, jobview.IsSweep) {
 		if err := checkServerSupportsSweeps(ctx, s, r); err != nil {
 			return err
 		}
 	}
 	r.requestID = cmp.Or(r.requestID, clibase.NewRequestID())
-	jobs := &submit.Batcher{Specs: b.specs, Dependencies: b.dependencies, RequestID: r.requestID, InTask: s.TaskSocket != "", Digests: b.digests}
+	jobs := &submit.Batcher{Specs: b.Specs, Dependencies: b.Dependencies, RequestID: r.requestID, InTask: s.TaskSocket != "", Digests: b.Digests}
 	var ids []string // "" for a rejected job
 	defer func() { stopIfInterrupted(ctx, a, s, ids) }()
 	submitCtx := ctx
 	if a.StopsOnInterrupt { // a canceled request could create a job whose ID stays unknown
 		submitCtx = context.WithoutCancel(ctx)
 	}
-	for len(ids) < len(b.specs) {
+	for len(ids) < len(b.Specs) {
 		if ctx.Err() != nil && a.StopsOnInterrupt {
 			return clibase.ExitStatus(clibase.ExitInterrupted)
 		}
@@ -44,12 +45,12 @@ func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFl
 				a.PrintWarnings(answer.Job.GetWarnings())
 				continue
 			}
-			if err := printSubmitResult(a, r, b.specs[len(ids)-1], answer.Job, len(ids) == len(b.specs)); err != nil {
+			if err := printSubmitResult(a, r, b.Specs[len(ids)-1], answer.Job, len(ids) == len(b.Specs)); err != nil {
 				return err
 			}
 		}
 		if err != nil {
-			return appendSubmittedIDsToError(b.addErrorLocation(r.explainSubmitError(s, b.specs[failedIndex], err), failedIndex), slices.DeleteFunc(ids, func(id string) bool { return id == "" }))
+			return appendSubmittedIDsToError(b.AddErrorLocation(r.explainSubmitError(s, b.Specs[failedIndex], err), failedIndex), slices.DeleteFunc(ids, func(id string) bool { return id == "" }))
 		}
 	}
 	if !r.wait && !r.follow {
@@ -91,12 +92,12 @@ func printSubmitResult(a *clibase.App, r *runFlags, spec *pb.JobSpec, resp *pb.S
 }
 
 // waitForSubmittedJobs waits for all jobs to finish and returns the first nonzero exit status.
-func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *submission, ids []string) error {
+func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *jobsubmit.Submission, ids []string) error {
 	if r.follow || r.output.JSON {
 		a.FollowOutput(ctx, r.follow)
 	}
 	var first error
-	for i, spec := range b.specs {
+	for i, spec := range b.Specs {
 		tasks := 0
 		for _, role := range spec.Roles {
 			tasks += int(role.Count)

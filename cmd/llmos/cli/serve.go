@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serviceupdate"
@@ -29,7 +30,7 @@ type serveFlags struct {
 	stopFirst  bool
 	allowFewer bool
 	requestID  string
-	spec       specFlags
+	spec       jobsubmit.SpecFlags
 }
 
 // jobFlagsForServices lists the `llmos run` flags that `llmos serve` also accepts.
@@ -91,15 +92,15 @@ func serveCommand(a *clibase.App) *cobra.Command {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
 				return clibase.InvalidInputf("llmos serve takes one job file, but got %d arguments", len(args)).Hint("to serve a command, put the command after --")
 			}
-			return validateRunArgs(a, cmd, args)
+			return jobsubmit.ValidateRunArgs(a, cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return runServe(a, cmd, o, args) },
 	}
 	flags := o.addFlags(cmd)
-	o.spec.service = addServiceSpecFlags(flags)
+	o.spec.Service = jobsubmit.AddServiceSpecFlags(flags)
 	jobs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	jobs.SortFlags = false
-	o.spec.addFlags(jobs)
+	o.spec.AddFlags(jobs)
 	jobs.Lookup("tasks").Usage = "run `N` tasks in each replica, started together, for example to serve a model across nodes"
 	jobs.Lookup("name").Usage = "give the service this `NAME`; if the queue has a service with that name, update the service (default: derived from the command or the model)"
 	jobs.Lookup("gpus").Usage = "allocate `N` GPUs to each task of a replica"
@@ -118,7 +119,7 @@ func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	f.output.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	cmd.SetUsageFunc(printJobCommandUsage)
+	cmd.SetUsageFunc(jobsubmit.PrintJobCommandUsage)
 	flags.BoolVar(&f.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
 	flags.BoolVar(&f.stopFirst, "stop-first", false, "if a new replica fits only after all current replicas stop, stop them first (causes downtime)")
 	flags.BoolVar(&f.allowFewer, "allow-fewer-replicas", false, "proceed even if the service ends with fewer ready replicas, because only some new replicas fit (implied by --stop-first)")
@@ -130,40 +131,40 @@ func runServe(a *clibase.App, cmd *cobra.Command, o *serveFlags, args []string) 
 	if namesModel(cmd, args) {
 		return serveModel(a, cmd, o, args[0], args[1:])
 	}
-	b, err := loadSubmission(a, cmd, &o.spec, args)
+	b, err := jobsubmit.LoadSubmission(a, cmd, &o.spec, args)
 	if err != nil {
 		return err
 	}
-	spec := b.specs[0]
+	spec := b.Specs[0]
 	if spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
 		return clibase.InvalidInputf("%s describes a batch job, not a service", args[0]).Hint("add kind: service to the file, or submit the batch job with: llmos run FILE")
 	}
 	shown := proto.CloneOf(spec)
 	if !cmd.Flags().Changed("replicas") {
-		b.unsetDefaultReplicas()
+		b.UnsetDefaultReplicas()
 	}
 	s, err := a.OpenSession(cmd.Context(), &o.conn)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	p := newJobPreparer(a, s, &o.spec, o.conn.Timeout)
+	p := jobsubmit.NewJobPreparer(a, s, &o.spec, o.conn.Timeout)
 	p.HasRequestID = o.requestID != ""
-	p.LocateError = b.addErrorLocation
+	p.LocateError = b.AddErrorLocation
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return err
 	}
-	b.digests = p.Digests
+	b.Digests = p.Digests
 	return deployServiceRevision(cmd.Context(), a, s, o, b, shown)
 }
 
 // deployServiceRevision submits a new revision, waits for the rollout and prints the service's
 // endpoints. shown is the spec to display, which keeps the default replica count that the submitted
 // spec omits.
-func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *submission, shown *pb.JobSpec) error {
+func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *jobsubmit.Submission, shown *pb.JobSpec) error {
 	callCtx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
-	gap, err := serviceupdate.PredictDowntime(callCtx, s, b.specs[0].Name, b.specs[0])
+	gap, err := serviceupdate.PredictDowntime(callCtx, s, b.Specs[0].Name, b.Specs[0])
 	if gap != nil && !o.stopFirst {
 		err = confirmDowntime(gap, a.In, a.MessageErrOut(), a.ErrTTY)
 	}
@@ -180,7 +181,7 @@ func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Sessi
 		resp, err = submitService(ctx, a, s, o, b)
 	}
 	if err != nil {
-		return b.addErrorLocation(err, 0)
+		return b.AddErrorLocation(err, 0)
 	}
 	if o.stopFirst || gap != nil {
 		err = serviceupdate.AcceptDowntime(ctx, s, resp, gap)
@@ -199,14 +200,14 @@ func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Sessi
 	return showServiceEndpoints(ctx, a, s, o, shown, out)
 }
 
-func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *submission) (*pb.SubmitJobResponse, error) {
-	spec := b.specs[0]
+func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *jobsubmit.Submission) (*pb.SubmitJobResponse, error) {
+	spec := b.Specs[0]
 	if o.requestID == "" {
 		o.requestID = clibase.NewRequestID()
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
-	req := &pb.SubmitJobRequest{RequestId: o.requestID, RequestDigests: b.digests[spec], Spec: spec, Update: true}
+	req := &pb.SubmitJobRequest{RequestId: o.requestID, RequestDigests: b.Digests[spec], Spec: spec, Update: true}
 	req.AllowFewerReplicas = o.allowFewer || o.stopFirst
 	resp, err := s.SubmitJob(ctx, req)
 	if err == nil {

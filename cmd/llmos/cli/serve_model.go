@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
@@ -86,24 +87,24 @@ func serveModel(a *clibase.App, cmd *cobra.Command, o *serveFlags, url string, e
 	if err != nil {
 		return err
 	}
-	flags.inputs = append([]string{servedModelDir + "=" + source.input}, flags.inputs...)
+	flags.Inputs = append([]string{servedModelDir + "=" + source.input}, flags.Inputs...)
 	cmd.Flags().Lookup("input").Changed = true
 	// The command is a placeholder until the engine is known.
-	spec, err := specFromCommandLine(a, cmd.Flags(), flags, []string{"true"})
+	spec, err := jobsubmit.SpecFromCommandLine(a, cmd.Flags(), flags, []string{"true"})
 	if err != nil {
 		return err
 	}
 	role, service := spec.Roles[0], spec.Service
-	if local := flags.sources.Projects[role]; flags.workdir == "" && flags.project.code == "" && flags.project.requirements == "" && !local.SelectsPackages() {
+	if local := flags.Sources.Projects[role]; flags.Workdir == "" && flags.Project.Code == "" && flags.Project.Requirements == "" && !local.SelectsPackages() {
 		role.Workdir, local.Dir = "", ""
-		flags.sources.Projects[role] = local
+		flags.Sources.Projects[role] = local
 	}
 	s, err := a.OpenSession(ctx, &o.conn)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	p := &modelPreparer{Preparer: newJobPreparer(a, s, flags, o.conn.Timeout), s: s}
+	p := &modelPreparer{Preparer: jobsubmit.NewJobPreparer(a, s, flags, o.conn.Timeout), s: s}
 	p.WaitForBuilds = true
 	p.HasRequestID = o.requestID != ""
 	p.ResolveQueue(ctx, spec)
@@ -122,17 +123,17 @@ func serveModel(a *clibase.App, cmd *cobra.Command, o *serveFlags, url string, e
 		return s.DiagnoseError(err)
 	}
 	jobspec.ApplyDefaults(spec)
-	if err := validateSpec(spec, nil); err != nil {
+	if err := jobsubmit.ValidateSpec(spec, nil); err != nil {
 		return err
 	}
-	b, shown := &submission{specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec)
+	b, shown := &jobsubmit.Submission{Specs: []*pb.JobSpec{spec}}, proto.CloneOf(spec)
 	if !cmd.Flags().Changed("replicas") {
-		b.unsetDefaultReplicas()
+		b.UnsetDefaultReplicas()
 	}
 	if err := p.PrepareJobs(ctx, spec); err != nil {
 		return err
 	}
-	b.digests = p.Digests
+	b.Digests = p.Digests
 	return deployServiceRevision(ctx, a, s, o, b, shown)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/execcmd"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -48,7 +49,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 	}
 	f.addFlags(cmd)
 	f.run.addContinueFlag(cmd)
-	f.run.spec.addInteractiveFlags(cmd.Flags())
+	f.run.spec.AddInteractiveFlags(cmd.Flags())
 	return cmd
 }
 
@@ -56,7 +57,7 @@ func (f *shellFlags) addFlags(cmd *cobra.Command) {
 	f.run.conn.AddFlags(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	cmd.SetUsageFunc(printJobCommandUsage)
+	cmd.SetUsageFunc(jobsubmit.PrintJobCommandUsage)
 	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "stop the shell's job after `DURATION` with no user, CPU or GPU activity")
 	flags.BoolVar(&f.keep, "keep", false, "keep the job running after the shell exits")
 }
@@ -70,7 +71,7 @@ func (f *shellFlags) checkIdleTimeout() error {
 }
 
 func runShell(a *clibase.App, cmd *cobra.Command, f *shellFlags, args []string) error {
-	spec, err := specForInteractiveJob(a, cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
+	spec, err := jobsubmit.SpecForInteractiveJob(a, cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
 	if err != nil {
 		return err
 	}

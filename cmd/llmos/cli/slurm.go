@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/slurmcluster"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -37,7 +38,7 @@ llmos provides sbatch, srun, salloc, squeue, scancel, sacct, scontrol and sinfo.
 type jobFileSubmitter struct {
 	a       *clibase.App
 	flags   runFlags // the defaults of `llmos run`
-	jobs    *submission
+	jobs    *jobsubmit.Submission
 	session *clibase.Session
 }
 
@@ -48,12 +49,12 @@ func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []
 	defaults := &cobra.Command{}
 	defaults.SetContext(ctx)
 	j.flags.conn.AddFlags(defaults)
-	j.flags.spec.addFlags(defaults.Flags())
-	j.jobs, err = loadSubmission(j.a, defaults, &j.flags.spec, names)
+	j.flags.spec.AddFlags(defaults.Flags())
+	j.jobs, err = jobsubmit.LoadSubmission(j.a, defaults, &j.flags.spec, names)
 	if err != nil {
 		return nil, err
 	}
-	for _, file := range j.jobs.files {
+	for _, file := range j.jobs.Files {
 		ordered = append(ordered, file.Name)
 	}
 	return ordered, nil
@@ -69,19 +70,19 @@ func (j *jobFileSubmitter) Connect(ctx context.Context, clientDir, addr string) 
 }
 
 func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, earlierIDs []string) (string, error) {
-	spec := j.jobs.specs[i]
-	for k, need := range j.jobs.dependencies[i] {
+	spec := j.jobs.Specs[i]
+	for k, need := range j.jobs.Dependencies[i] {
 		if need >= 0 {
 			spec.After[k].Job = earlierIDs[need]
 		}
 	}
-	if err := newJobPreparer(j.a, j.session, &j.flags.spec, j.flags.conn.Timeout).PrepareJobs(ctx, spec); err != nil {
+	if err := jobsubmit.NewJobPreparer(j.a, j.session, &j.flags.spec, j.flags.conn.Timeout).PrepareJobs(ctx, spec); err != nil {
 		return "", err
 	}
 	j.flags.requestID = requestID
 	resp, err := submitJob(ctx, j.a, j.session, &j.flags, requestID, spec)
 	if err != nil {
-		return "", j.jobs.addErrorLocation(err, i)
+		return "", j.jobs.AddErrorLocation(err, i)
 	}
 	return resp.JobId, nil
 }

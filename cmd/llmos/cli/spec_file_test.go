@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 )
@@ -157,25 +158,25 @@ func loadFileWithFlags(t *testing.T, text, args string) (spec *pb.JobSpec, local
 			t.Fatal(err)
 		}
 	}
-	var flags specFlags
+	var flags jobsubmit.SpecFlags
 	cmd := &cobra.Command{}
 	cmd.SetContext(t.Context())
-	flags.addFlags(cmd.Flags())
+	flags.AddFlags(cmd.Flags())
 	if strings.Contains(text, "\nservice:") {
-		flags.service = addServiceSpecFlags(cmd.Flags())
+		flags.Service = jobsubmit.AddServiceSpecFlags(cmd.Flags())
 	}
 	if err := cmd.ParseFlags(strings.Fields(args)); err != nil {
 		t.Fatal(err)
 	}
 	a := &clibase.App{Getwd: os.Getwd, LookupEnv: os.LookupEnv, Location: time.UTC, ErrOut: &bytes.Buffer{}}
-	b, err := loadSubmission(a, cmd, &flags, []string{"job.yaml"})
+	b, err := jobsubmit.LoadSubmission(a, cmd, &flags, []string{"job.yaml"})
 	if err != nil {
 		return nil, "", err
 	}
-	for _, role := range subjobs.Roles(b.specs[0]) {
-		local += fmt.Sprintf("%+v\n", flags.sources.Projects[role])
+	for _, role := range subjobs.Roles(b.Specs[0]) {
+		local += fmt.Sprintf("%+v\n", flags.Sources.Projects[role])
 	}
-	return b.specs[0], local + fmt.Sprint(flags.sources.Imports), nil
+	return b.Specs[0], local + fmt.Sprint(flags.Sources.Imports), nil
 }
 
 func TestFileWithFlagEqualsEditedFile(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/cli/execcmd"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -58,7 +59,7 @@ delete workspaces, use "llmos volume".`,
 	}
 	f.addFlags(cmd)
 	cmd.Flags().StringVar(&f.size, "size", "100Gi", "limit the files of a new workspace to `SIZE`")
-	f.run.spec.addInteractiveFlags(cmd.Flags())
+	f.run.spec.AddInteractiveFlags(cmd.Flags())
 	for _, name := range flagsWithoutUseInWorkspace {
 		cmd.Flags().Lookup(name).Hidden = true
 	}
@@ -69,7 +70,7 @@ func runWorkspace(a *clibase.App, cmd *cobra.Command, f *workspaceFlags, name st
 	if !taskconventions.IsValidVolumeName(name) {
 		return clibase.InvalidInputf("invalid workspace name %s", fault.Quoted(name)).Hint(taskconventions.VolumeNameHint)
 	}
-	rejected := slices.Concat(flagsWithoutUseInWorkspace, multiJobFlags)
+	rejected := slices.Concat(flagsWithoutUseInWorkspace, jobsubmit.MultiJobFlags)
 	if err := cmdutil.RejectFlags(cmd.Flags(), "with llmos workspace", "omit the flag, or use: llmos shell", rejected...); err != nil {
 		return err
 	}
@@ -124,9 +125,9 @@ func dropMissingSecret(a *clibase.App, spec *pb.JobSpec, err error) bool {
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
 func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
-	view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, name, cmp.Or(f.run.spec.schedule.queue, s.ContextQueue()))
+	view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, name, cmp.Or(f.run.spec.Schedule.Queue, s.ContextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		if f.run.spec.schedule.queue != "" {
+		if f.run.spec.Schedule.Queue != "" {
 			return nil, nil, nil
 		}
 		view, err = findWorkspaceInAnyQueue(ctx, s, f, name)
@@ -188,7 +189,7 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspa
 
 // joinWorkspace opens another shell in the job of a workspace. That shell's exit does not stop the job.
 func joinWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, job *pb.Job, command []string) error {
-	flags := slices.DeleteFunc(append(specFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })
+	flags := slices.DeleteFunc(append(jobsubmit.SpecFlagNames(), "idle", "size"), func(name string) bool { return name == "queue" })
 	err := cmdutil.RejectFlags(cmd.Flags(), "while the workspace is open in job "+job.Id, "stop the job first: llmos stop "+job.Id,
 		flags...)
 	if err != nil {
@@ -206,7 +207,7 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 	name := v.Definition.Name
 	flags := cmd.Flags()
 	err := cmdutil.RejectFlags(flags, "with an existing workspace, which keeps its code and packages",
-		"install the packages in the workspace", projectFlagNames...)
+		"install the packages in the workspace", jobsubmit.ProjectFlagNames...)
 	if err != nil {
 		return nil, err
 	}
@@ -243,7 +244,7 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 	if !flags.Changed("input") {
 		return spec, nil
 	}
-	return spec, newJobPreparer(a, s, &f.run.spec, f.run.conn.Timeout).PrepareInputs(cmd.Context(), spec)
+	return spec, jobsubmit.NewJobPreparer(a, s, &f.run.spec, f.run.conn.Timeout).PrepareInputs(cmd.Context(), spec)
 }
 
 func errHomeVolumeFlag(name string) error {

@@ -13,6 +13,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
+	"llmos/cmd/llmos/cli/jobsubmit"
 	"llmos/cmd/llmos/project"
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
@@ -39,11 +40,11 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 		return nil, err
 	}
 	flags := &f.run.spec
-	flags.sources.NoEnvironment = true
+	flags.Sources.NoEnvironment = true
 	if dir != "" {
-		flags.project.code = string(jobspec.CodeUpload)
+		flags.Project.Code = string(jobspec.CodeUpload)
 	}
-	spec, err := specForInteractiveJob(a, cmd.Flags(), flags, "workspace", taskconventions.ShellCommand())
+	spec, err := jobsubmit.SpecForInteractiveJob(a, cmd.Flags(), flags, "workspace", taskconventions.ShellCommand())
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +54,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 	if slices.ContainsFunc(role.Volumes, func(m *pb.VolumeMount) bool { return m.Name == name || m.Project != "" }) {
 		return nil, errHomeVolumeFlag(name)
 	}
-	p := newJobPreparer(a, s, flags, f.run.conn.Timeout)
+	p := jobsubmit.NewJobPreparer(a, s, flags, f.run.conn.Timeout)
 	p.WaitForBuilds = true
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return nil, err
@@ -65,7 +66,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 	}
 	role.Workdir = ""
 	role.Volumes = slices.Insert(role.Volumes, 0, home)
-	if err := validateSpec(spec, nil); err != nil {
+	if err := jobsubmit.ValidateSpec(spec, nil); err != nil {
 		return nil, err
 	}
 	req := &pb.CreateVolumeRequest{Name: name, Queue: spec.Queue, Personal: true, LimitBytes: limit}

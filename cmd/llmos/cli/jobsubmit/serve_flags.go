@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"github.com/spf13/pflag"
@@ -17,8 +17,8 @@ type serviceSpecFlags struct {
 	engine   string
 }
 
-// addServiceSpecFlags registers the service-specific flags in f.
-func addServiceSpecFlags(f *pflag.FlagSet) *serviceSpecFlags {
+// AddServiceSpecFlags registers the service-specific flags in f.
+func AddServiceSpecFlags(f *pflag.FlagSet) *serviceSpecFlags {
 	s := &serviceSpecFlags{}
 	f.StringVar(&s.replicas, "replicas", "", "run `N` replicas; to autoscale, pass a range such as 1..8; a range that starts at 0 lets an idle service scale to zero (default: 1, or the current count on an update)")
 	f.StringSliceVar(&s.models, "model", nil, "let OpenAI clients select this service with the model name `NAME` (repeatable; default: the service name)")

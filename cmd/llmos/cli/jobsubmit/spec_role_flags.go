@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"cmp"
@@ -18,9 +18,9 @@ import (
 
 // This file applies the flags that set a field of a role.
 
-// selectRoles returns the roles that the flags change. If the user must choose a role, the error
+// SelectRoles returns the roles that the flags change. If the user must choose a role, the error
 // has the kind ambiguous.
-func (s *specFlags) selectRoles(set changedFlags, spec *pb.JobSpec, ambiguous pb.ErrorKind) ([]*pb.RoleSpec, error) {
+func (s *SpecFlags) SelectRoles(set ChangedFlags, spec *pb.JobSpec, ambiguous pb.ErrorKind) ([]*pb.RoleSpec, error) {
 	var names []string
 	var selected []*pb.RoleSpec
 	for _, role := range spec.Roles {
@@ -36,7 +36,7 @@ func (s *specFlags) selectRoles(set changedFlags, spec *pb.JobSpec, ambiguous pb
 				Hint("use one of these roles: %s", list)
 		}
 	}
-	changesRole := slices.ContainsFunc(projectFlagNames, set.Changed)
+	changesRole := slices.ContainsFunc(ProjectFlagNames, set.Changed)
 	for _, f := range roleFlags {
 		if !set.Changed(f.name) {
 			continue
@@ -91,7 +91,7 @@ var roleFlags = []struct {
 }
 
 // applyRoleFlags applies the flags that the user set to role, and returns the errors in their values.
-func (s *specFlags) applyRoleFlags(a *clibase.App, set changedFlags, role *pb.RoleSpec) jobspec.ErrorList {
+func (s *SpecFlags) applyRoleFlags(a *clibase.App, set ChangedFlags, role *pb.RoleSpec) jobspec.ErrorList {
 	e := &roleEditor{a: a, flags: s, set: set, role: role}
 	for _, f := range roleFlags {
 		if set.Changed(f.name) {
@@ -104,8 +104,8 @@ func (s *specFlags) applyRoleFlags(a *clibase.App, set changedFlags, role *pb.Ro
 // roleEditor applies flags to one role and collects errors.
 type roleEditor struct {
 	a     *clibase.App
-	flags *specFlags
-	set   changedFlags
+	flags *SpecFlags
+	set   ChangedFlags
 	role  *pb.RoleSpec
 	errs  jobspec.ErrorList
 }
@@ -249,7 +249,7 @@ func (e *roleEditor) mergeSecrets() {
 func (e *roleEditor) mergeInputs() {
 	target := func(in *pb.InputSpec) string { return path.Clean(cmp.Or(in.Path, in.Artifact.GetName())) }
 	var inputs []*pb.InputSpec
-	for _, text := range e.flags.inputs {
+	for _, text := range e.flags.Inputs {
 		in, imports, err := jobspec.ParseInput(text)
 		if err != nil {
 			e.record("inputs", err)
@@ -264,7 +264,7 @@ func (e *roleEditor) mergeInputs() {
 			}
 		}
 		inputs = append(inputs, in)
-		e.flags.sources.Imports = append(e.flags.sources.Imports, imports...)
+		e.flags.Sources.Imports = append(e.flags.Sources.Imports, imports...)
 	}
 	e.role.Inputs = mergeByKey(e.role.Inputs, inputs, target)
 }
@@ -310,11 +310,11 @@ func setDefaultOutputNames(spec *pb.JobSpec) {
 }
 
 func (e *roleEditor) setWorkdir() {
-	if path.IsAbs(e.flags.workdir) { // a POSIX path is on the nodes, on every platform
-		e.role.Workdir = e.flags.workdir
+	if path.IsAbs(e.flags.Workdir) { // a POSIX path is on the nodes, on every platform
+		e.role.Workdir = e.flags.Workdir
 		return
 	}
-	dir, err := e.a.AbsPath(e.flags.workdir)
+	dir, err := e.a.AbsPath(e.flags.Workdir)
 	e.record("workdir", err)
 	e.role.Workdir = dir
 }

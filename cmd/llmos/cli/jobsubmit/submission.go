@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"bytes"
@@ -21,8 +21,8 @@ import (
 	"llmos/server/jobspec"
 )
 
-// validateRunArgs checks that args is either a list of job files or a command after "--".
-func validateRunArgs(a *clibase.App, cmd *cobra.Command, args []string) error {
+// ValidateRunArgs checks that args is either a list of job files or a command after "--".
+func ValidateRunArgs(a *clibase.App, cmd *cobra.Command, args []string) error {
 	dash := cmd.ArgsLenAtDash()
 	verb := cmd.CommandPath()
 	switch {
@@ -44,27 +44,27 @@ func validateRunArgs(a *clibase.App, cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// submission holds the jobs of one command line, in submission order.
-type submission struct {
-	specs        []*pb.JobSpec
-	files        []*jobspec.File // source of each spec; nil if the job came from flags
-	dependencies [][]int         // per spec, the index in specs of each `after` job, or -1
-	digests      submit.RequestDigests
+// Submission holds the jobs of one command line, in submission order.
+type Submission struct {
+	Specs        []*pb.JobSpec
+	Files        []*jobspec.File // source of each spec; nil if the job came from flags
+	Dependencies [][]int         // per spec, the index in specs of each `after` job, or -1
+	Digests      submit.RequestDigests
 }
 
-// loadSubmission builds the jobs from job files or from the command after "--". It runs all
+// LoadSubmission builds the jobs from job files or from the command after "--". It runs all
 // client-side validation before any job is submitted.
-func loadSubmission(a *clibase.App, cmd *cobra.Command, flags *specFlags, args []string) (*submission, error) {
+func LoadSubmission(a *clibase.App, cmd *cobra.Command, flags *SpecFlags, args []string) (*Submission, error) {
 	if err := flags.sweep.loadParameterFile(cmd.Context(), a, cmd.Flags()); err != nil {
 		return nil, err
 	}
 	if cmd.ArgsLenAtDash() == 0 || len(args) == 0 {
-		spec, err := specFromCommandLine(a, cmd.Flags(), flags, args)
+		spec, err := SpecFromCommandLine(a, cmd.Flags(), flags, args)
 		if err != nil {
 			return nil, err
 		}
 		warnAboutSlurmScript(a, args)
-		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
+		return &Submission{Specs: []*pb.JobSpec{spec}, Dependencies: [][]int{make([]int, len(spec.After))}}, nil
 	}
 	if len(args) > 1 && cmd.Flags().Changed("name") {
 		return nil, clibase.InvalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
@@ -85,16 +85,16 @@ func loadSubmission(a *clibase.App, cmd *cobra.Command, flags *specFlags, args [
 	if err != nil {
 		return nil, err
 	}
-	b := &submission{dependencies: needs, files: sorted}
+	b := &Submission{Dependencies: needs, Files: sorted}
 	for _, f := range sorted {
-		b.specs = append(b.specs, f.Spec)
+		b.Specs = append(b.Specs, f.Spec)
 	}
 	return b, nil
 }
 
 // loadJobFile reads one job file and applies the flags as overrides. The name "-" means standard
 // input.
-func loadJobFile(ctx context.Context, a *clibase.App, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
+func loadJobFile(ctx context.Context, a *clibase.App, set ChangedFlags, flags *SpecFlags, name string) (*jobspec.File, error) {
 	from := clibase.InputFile{Name: name, Description: "job file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint}
 	if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
 		from.NotFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
@@ -113,19 +113,19 @@ func loadJobFile(ctx context.Context, a *clibase.App, set changedFlags, flags *s
 	return parseJobFileWithFlags(ctx, a, set, flags, name, path, src)
 }
 
-// addErrorLocation adds the source location of the invalid field to a server error about job i. The
+// AddErrorLocation adds the source location of the invalid field to a server error about job i. The
 // location is a file and line, or a flag.
-func (s *submission) addErrorLocation(err error, i int) error {
+func (s *Submission) AddErrorLocation(err error, i int) error {
 	f := fault.From(err)
 	field := f.Fault.Field
 	if field == "" {
 		return f
 	}
-	if s.files == nil {
+	if s.Files == nil {
 		return f.At(cmp.Or(clibase.FlagForSpecField(field), field), 0)
 	}
-	at := s.files[i].Name
-	if line := s.files[i].FieldLine(field); line > 0 {
+	at := s.Files[i].Name
+	if line := s.Files[i].FieldLine(field); line > 0 {
 		at = fmt.Sprintf("%s:%d", at, line)
 	}
 	return f.At(at+": "+field, 0)
@@ -150,12 +150,12 @@ func warnAboutSlurmScript(a *clibase.App, command []string) {
 	}
 }
 
-// unsetDefaultReplicas clears a replica count that the user did not specify, so that an update
+// UnsetDefaultReplicas clears a replica count that the user did not specify, so that an update
 // keeps the service's current count.
-func (s *submission) unsetDefaultReplicas() {
-	if s.files != nil {
-		s.files[0].ClearDefaultReplicas()
-	} else if v := s.specs[0].Service; v != nil {
+func (s *Submission) UnsetDefaultReplicas() {
+	if s.Files != nil {
+		s.Files[0].ClearDefaultReplicas()
+	} else if v := s.Specs[0].Service; v != nil {
 		v.ReplicasMin, v.ReplicasMax = 0, 0
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"context"
@@ -13,10 +13,10 @@ import (
 	"llmos/transport/chunk"
 )
 
-// newJobPreparer returns the preparer for the jobs that flags has built. timeout limits one call.
-func newJobPreparer(a *clibase.App, s *clibase.Session, flags *specFlags, timeout time.Duration) *submit.Preparer {
+// NewJobPreparer returns the preparer for the jobs that flags has built. timeout limits one call.
+func NewJobPreparer(a *clibase.App, s *clibase.Session, flags *SpecFlags, timeout time.Duration) *submit.Preparer {
 	return &submit.Preparer{
-		Sources: &flags.sources,
+		Sources: &flags.Sources,
 		Timeout: timeout,
 		Cluster: submit.Cluster{
 			Client:          s.Client,

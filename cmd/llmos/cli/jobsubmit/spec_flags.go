@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"errors"
@@ -14,9 +14,9 @@ import (
 	"llmos/server/jobspec"
 )
 
-// specFlags holds the flags that describe a job. Quantities are kept as strings and
+// SpecFlags holds the flags that describe a job. Quantities are kept as strings and
 // parsed later, so that all errors can be reported together.
-type specFlags struct {
+type SpecFlags struct {
 	name       string
 	roles      []string
 	tasks      string
@@ -31,33 +31,33 @@ type specFlags struct {
 	mounts     []string
 	volumes    []string
 	secrets    []string
-	inputs     []string
+	Inputs     []string
 	outputs    []string
 	env        []string
 	envFiles   envFileFlag
 	labels     []string
-	workdir    string
+	Workdir    string
 	user       string
 	retries    int32
 	framework  string
 	grace      string
 	stopSignal string
 	shared     bool
-	project    projectFlags
-	schedule   scheduleFlags
+	Project    projectFlags
+	Schedule   scheduleFlags
 	sweep      sweepFlags
-	service    *serviceSpecFlags // set only for `llmos serve`
+	Service    *serviceSpecFlags // set only for `llmos serve`
 
-	// sources is filled in while the specs are built.
-	sources submit.Sources
+	// Sources is filled in while the specs are built.
+	Sources submit.Sources
 
 	stopOnDivergence bool
 }
 
-// changedFlags reports whether the user set a flag. *pflag.FlagSet implements it.
-type changedFlags interface{ Changed(name string) bool }
+// ChangedFlags reports whether the user set a flag. *pflag.FlagSet implements it.
+type ChangedFlags interface{ Changed(name string) bool }
 
-func (s *specFlags) addFlags(f *pflag.FlagSet) {
+func (s *SpecFlags) AddFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.name, "name", "", "give the job this `NAME`, which must be unique among the queue's unfinished jobs; use at most 48 lowercase letters, digits and hyphens (default: derived from the command, and not required to be unique)")
 	f.StringSliceVar(&s.roles, "role", nil, "in a job with several roles, apply flags such as --gpus and --env to the roles with these comma-separated `NAMES`")
 	f.StringVarP(&s.tasks, "tasks", "n", "1", "run `N` identical tasks that start together; a range such as 2..8 runs as many tasks as the free capacity allows")
@@ -73,13 +73,13 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&s.volumes, "volume", nil,
 		"mount a volume at $LLMOS_VOLUME_NAME, given as `NAME[:PATH]` (repeatable); PATH is a second mount point in a container")
 	f.StringArrayVar(&s.secrets, "secret", nil, "provide a secret to the tasks as a file (repeatable); `NAME=SECRET` writes the secret SECRET to $LLMOS_SECRETS/NAME; to also set the environment variable NAME, use NAME=SECRET:env")
-	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME[/PATH], s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
+	f.StringArrayVar(&s.Inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME[/PATH], s3://BUCKET/PREFIX or a checkpoint JOB@STEP; the prefix artifact:// or checkpoint:// selects the meaning of NAME@NUMBER")
 	f.StringArrayVar(&s.outputs, "save", nil, "when the job succeeds, store a file or directory as an artifact version, given as `PATH[=ARTIFACT[:TAG]]` (repeatable); in a sweep, the best run gets the tag (default artifact: the job's name and the last element of PATH, such as train-out)")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable in the tasks, given as `NAME=VALUE`; pass only NAME to copy the value from your shell (repeatable)")
 	f.StringArrayVar(&s.envFiles.names, "env-file", nil, "set the environment variables that `FILE` lists as NAME=VALUE (repeatable); --env overrides them")
 	f.StringArrayVar(&s.labels, "label", nil, "add the label `NAME=VALUE` to the job (repeatable)")
-	f.StringVar(&s.workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
-	s.project.addFlags(f)
+	f.StringVar(&s.Workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
+	s.Project.addFlags(f)
 	f.StringVar(&s.user, "user", "", "run the tasks as this Unix `USER` (default: the node's default Unix user)")
 	f.Int32Var(&s.retries, "retries", 0, "restart the job up to `N` times after a failure (default: 0)")
 	f.StringVar(&s.framework, "framework", "", "set up distributed training for `FRAMEWORK`: pytorch, tensorflow, jax, mpi, ray or none (default: detected from the command)")
@@ -87,20 +87,20 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.stopSignal, "stop-signal", "", "stop tasks gracefully with `SIGNAL`, such as SIGINT (default: SIGTERM)")
 	f.BoolVar(&s.stopOnDivergence, "stop-on-divergence", false, "stop the job and mark it as failed as soon as a loss that the job reports is NaN or infinite")
 	f.BoolVar(&s.shared, "shared", false, `allow all members of the job's queue to use "llmos exec" and "llmos forward" on the job`)
-	f.BoolVar(&s.sources.NoEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
+	f.BoolVar(&s.Sources.NoEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
 	clibase.BindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")
-	s.schedule.addFlags(f)
+	s.Schedule.addFlags(f)
 	s.sweep.addFlags(f)
 }
 
-// multiJobFlags lists the flags that create several jobs from one spec.
-var multiJobFlags = []string{"array", "cron", "time-zone", "overlap", "param", "param-file", "metric", "goal", "stored-model", "parallel"}
+// MultiJobFlags lists the flags that create several jobs from one spec.
+var MultiJobFlags = []string{"array", "cron", "time-zone", "overlap", "param", "param-file", "metric", "goal", "stored-model", "parallel"}
 
-// addInteractiveFlags registers the flags of a command that connects to the one job that it
-// submits. multiJobFlags are hidden, and specForInteractiveJob rejects them.
-func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
-	s.addFlags(f)
-	for _, name := range multiJobFlags {
+// AddInteractiveFlags registers the flags of a command that connects to the one job that it
+// submits. MultiJobFlags are hidden, and SpecForInteractiveJob rejects them.
+func (s *SpecFlags) AddInteractiveFlags(f *pflag.FlagSet) {
+	s.AddFlags(f)
+	for _, name := range MultiJobFlags {
 		f.Lookup(name).Hidden = true
 	}
 	f.Lookup("role").Hidden = true // the job has one role
@@ -108,13 +108,13 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 	f.Lookup("may").Usage = "grant the tasks a `PERMISSION`; \"submit\" lets tasks submit jobs to the same queue, and \"manage\" also lets them manage your jobs there (default: submit); pass --may= to grant none"
 }
 
-// specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
+// SpecForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
 // unless --may is set, because its owner types the commands.
-func specForInteractiveJob(a *clibase.App, flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
-	if err := cmdutil.RejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", multiJobFlags...); err != nil {
+func SpecForInteractiveJob(a *clibase.App, flags *pflag.FlagSet, s *SpecFlags, kind string, command []string) (*pb.JobSpec, error) {
+	if err := cmdutil.RejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", MultiJobFlags...); err != nil {
 		return nil, err
 	}
-	spec, err := specFromCommandLine(a, flags, s, command)
+	spec, err := SpecFromCommandLine(a, flags, s, command)
 	if err != nil {
 		return nil, err
 	}
@@ -127,17 +127,17 @@ func specForInteractiveJob(a *clibase.App, flags *pflag.FlagSet, s *specFlags, k
 	return spec, nil
 }
 
-// specFlagNames returns the names of all flags that describe a job.
-func specFlagNames() (names []string) {
+// SpecFlagNames returns the names of all flags that describe a job.
+func SpecFlagNames() (names []string) {
 	f := pflag.NewFlagSet("", pflag.ContinueOnError)
-	new(specFlags).addFlags(f)
+	new(SpecFlags).AddFlags(f)
 	f.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 	return names
 }
 
-// applyFlags applies the flags that the user set to a spec from a command, a job file or an earlier
-// job. roles is the result of selectRoles. The caller then fills in the defaults.
-func (s *specFlags) applyFlags(a *clibase.App, set changedFlags, spec *pb.JobSpec, roles []*pb.RoleSpec) jobspec.ErrorList {
+// ApplyFlags applies the flags that the user set to a spec from a command, a job file or an earlier
+// job. roles is the result of SelectRoles. The caller then fills in the defaults.
+func (s *SpecFlags) ApplyFlags(a *clibase.App, set ChangedFlags, spec *pb.JobSpec, roles []*pb.RoleSpec) jobspec.ErrorList {
 	var errs jobspec.ErrorList
 	for _, role := range roles {
 		errs = clibase.MergeSpecErrors(errs, s.applyRoleFlags(a, set, role))
@@ -150,7 +150,7 @@ func (s *specFlags) applyFlags(a *clibase.App, set changedFlags, spec *pb.JobSpe
 }
 
 // applyJobFlags applies the flags that set a field of the whole job.
-func (s *specFlags) applyJobFlags(a *clibase.App, set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
+func (s *SpecFlags) applyJobFlags(a *clibase.App, set ChangedFlags, spec *pb.JobSpec) jobspec.ErrorList {
 	if set.Changed("name") {
 		spec.Name, spec.GenerateName = s.name, ""
 	}
@@ -165,7 +165,7 @@ func (s *specFlags) applyJobFlags(a *clibase.App, set changedFlags, spec *pb.Job
 	}
 	errs := s.sweep.applyParameters(spec)
 	hasValidParameters := len(errs) == 0
-	errs = append(errs, s.schedule.applyToSpec(a, set, spec)...)
+	errs = append(errs, s.Schedule.applyToSpec(a, set, spec)...)
 	if hasValidParameters {
 		errs = append(errs, s.sweep.applySettings(set, spec)...)
 	}
@@ -179,13 +179,13 @@ func (s *specFlags) applyJobFlags(a *clibase.App, set changedFlags, spec *pb.Job
 		}
 		spec.Framework = framework
 	}
-	if s.service != nil {
-		errs = append(errs, s.service.applyToSpec(set, spec)...)
+	if s.Service != nil {
+		errs = append(errs, s.Service.applyToSpec(set, spec)...)
 	}
 	return errs
 }
 
-func (s *specFlags) mergeLabels(spec *pb.JobSpec) error {
+func (s *SpecFlags) mergeLabels(spec *pb.JobSpec) error {
 	for _, label := range s.labels {
 		if err := joblabels.Validate([]string{label}, ""); err != nil {
 			return err
@@ -199,42 +199,42 @@ func (s *specFlags) mergeLabels(spec *pb.JobSpec) error {
 	return nil
 }
 
-// specFromCommandLine builds a job spec from the flags and the command after "--".
-func specFromCommandLine(a *clibase.App, set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
+// SpecFromCommandLine builds a job spec from the flags and the command after "--".
+func SpecFromCommandLine(a *clibase.App, set ChangedFlags, s *SpecFlags, command []string) (*pb.JobSpec, error) {
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, Command: command, Resources: &pb.Resources{}, Env: map[string]string{}}
 	spec := &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
 	named := jobspec.CommandOrImageName(s.image, command)
 	spec.GenerateName = jobspec.NameFromCommand(named)
-	if s.service != nil {
+	if s.Service != nil {
 		spec.Kind = pb.JobKind_JOB_KIND_SERVICE
 		spec.GenerateName = jobspec.ServiceNameFromCommand(named)
 	}
-	roles, err := s.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
+	roles, err := s.SelectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
 	if err != nil {
 		return nil, err
 	}
-	errs := s.applyFlags(a, set, spec, roles)
+	errs := s.ApplyFlags(a, set, spec, roles)
 	var local jobspec.Project
 	var cwd string
-	if s.workdir == "" && (s.image == "" || s.project.code != "") {
+	if s.Workdir == "" && (s.image == "" || s.Project.Code != "") {
 		if cwd, err = a.Getwd(); err != nil {
 			return nil, clibase.InvalidInputf("cannot determine the working directory: %w", err)
 		}
 	}
-	if s.workdir == "" && s.image == "" {
+	if s.Workdir == "" && s.image == "" {
 		role.Workdir = cwd
 	}
-	if !strings.HasPrefix(s.workdir, "/") {
+	if !strings.HasPrefix(s.Workdir, "/") {
 		local.Dir, role.Workdir = role.Workdir, jobspec.WorkdirFor(role.Workdir)
 	}
-	errs = append(errs, s.setProject(role, s.project.applyTo(local), cwd)...)
+	errs = append(errs, s.SetProject(role, s.Project.applyTo(local), cwd)...)
 	jobspec.ApplyDefaults(spec)
-	return spec, validateSpec(spec, errs)
+	return spec, ValidateSpec(spec, errs)
 }
 
-// validateSpec validates spec and returns the errors merged with the flag errors in errs. It
+// ValidateSpec validates spec and returns the errors merged with the flag errors in errs. It
 // returns nil if there are no errors.
-func validateSpec(spec *pb.JobSpec, errs jobspec.ErrorList) error {
+func ValidateSpec(spec *pb.JobSpec, errs jobspec.ErrorList) error {
 	var more jobspec.ErrorList
 	if errors.As(jobspec.Validate(spec), &more) {
 		errs = clibase.MergeSpecErrors(errs, more)

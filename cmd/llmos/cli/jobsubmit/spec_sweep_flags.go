@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"context"
@@ -40,7 +40,7 @@ func (s *sweepFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // loadParameterFile reads the file that --param-file names.
-func (s *sweepFlags) loadParameterFile(ctx context.Context, a *clibase.App, set changedFlags) error {
+func (s *sweepFlags) loadParameterFile(ctx context.Context, a *clibase.App, set ChangedFlags) error {
 	if !set.Changed("param-file") {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (s *sweepFlags) expand(old *pb.ArraySpec) (*pb.ArraySpec, error) {
 }
 
 // applySettings applies --metric, --goal, --stored-model and --parallel to the array of spec.
-func (s *sweepFlags) applySettings(set changedFlags, spec *pb.JobSpec) jobspec.ErrorList {
+func (s *sweepFlags) applySettings(set ChangedFlags, spec *pb.JobSpec) jobspec.ErrorList {
 	for _, flag := range []string{"metric", "goal", "stored-model", "parallel"} {
 		if set.Changed(flag) && spec.Array == nil {
 			return jobspec.ErrorList{clibase.InvalidInputf("the job is not a sweep or a job array").Hint("add parameters, such as --param lr=1e-3,1e-4").At("sweep."+strings.ReplaceAll(flag, "-", "_"), 0)}

@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"bytes"
@@ -36,8 +36,8 @@ const (
 	maxExitCode          = 255
 )
 
-// taskSubmitRequest holds the jobs and options of a submission through the task socket.
-type taskSubmitRequest struct {
+// TaskSubmitRequest holds the jobs and options of a submission through the task socket.
+type TaskSubmitRequest struct {
 	Specs     []*pb.JobSpec
 	Needs     [][]int // per spec, the index in Specs of each `after` job, or -1
 	RequestID string  // idempotency key
@@ -49,9 +49,9 @@ type taskSubmitRequest struct {
 	Warn      func(warnings []string)
 }
 
-// submitViaTaskSocket submits the jobs in order and prints their IDs. If o.Wait is set, it returns
+// SubmitViaTaskSocket submits the jobs in order and prints their IDs. If o.Wait is set, it returns
 // the exit code of the first job that failed.
-func submitViaTaskSocket(ctx context.Context, socket string, o taskSubmitRequest) (code int32, err error) {
+func SubmitViaTaskSocket(ctx context.Context, socket string, o TaskSubmitRequest) (code int32, err error) {
 	c := newTaskSocketClient(socket)
 	defer c.CloseIdleConnections()
 	ids := make([]string, len(o.Specs))
@@ -117,7 +117,7 @@ func workdirDescriber(a *clibase.App, timeout time.Duration) func(context.Contex
 		c := newTaskSocketClient(socket)
 		defer c.CloseIdleConnections()
 		described := &pb.TaskWorkdir{}
-		err := taskSubmitRequest{Timeout: timeout}.callAgent(ctx, c, http.MethodGet, "/v1/workdir", nil, nil, described)
+		err := TaskSubmitRequest{Timeout: timeout}.callAgent(ctx, c, http.MethodGet, "/v1/workdir", nil, nil, described)
 		if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 			err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "this node's agent runs an earlier release").Hint("ask an administrator to upgrade the agent")
 		}
@@ -125,9 +125,9 @@ func workdirDescriber(a *clibase.App, timeout time.Duration) func(context.Contex
 	}
 }
 
-// clearPrivateWorkdirs clears each working directory that equals the submitting task's private home
+// ClearPrivateWorkdirs clears each working directory that equals the submitting task's private home
 // directory. Other tasks cannot access that directory, so the new jobs use their own.
-func clearPrivateWorkdirs(home string, specs []*pb.JobSpec) {
+func ClearPrivateWorkdirs(home string, specs []*pb.JobSpec) {
 	for _, spec := range specs {
 		for _, r := range subjobs.Roles(spec) {
 			if isSameFile(r.Workdir, home) {
@@ -145,7 +145,7 @@ func isSameFile(a, b string) bool {
 }
 
 // pollUntilJobEnds polls a job until the job has finished.
-func (r taskSubmitRequest) pollUntilJobEnds(ctx context.Context, c *http.Client, id string) (*pb.GetForTaskResponse, error) {
+func (r TaskSubmitRequest) pollUntilJobEnds(ctx context.Context, c *http.Client, id string) (*pb.GetForTaskResponse, error) {
 	tick := time.NewTicker(taskJobPollInterval)
 	defer tick.Stop()
 	for {
@@ -162,7 +162,7 @@ func (r taskSubmitRequest) pollUntilJobEnds(ctx context.Context, c *http.Client,
 	}
 }
 
-func (r taskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method, path string, header http.Header, body []byte, answer proto.Message) error {
+func (r TaskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method, path string, header http.Header, body []byte, answer proto.Message) error {
 	ctx, done := context.WithTimeout(ctx, r.Timeout)
 	defer done()
 	req, err := http.NewRequestWithContext(ctx, method, "http://llmos"+path, bytes.NewReader(body))

@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"cmp"
@@ -19,7 +19,7 @@ import (
 
 // parseJobFileWithFlags parses src, the content of the job file at path, with the flags as
 // overrides. name is the file's name in errors.
-func parseJobFileWithFlags(ctx context.Context, a *clibase.App, set changedFlags, flags *specFlags, name, path string, src []byte) (*jobspec.File, error) {
+func parseJobFileWithFlags(ctx context.Context, a *clibase.App, set ChangedFlags, flags *SpecFlags, name, path string, src []byte) (*jobspec.File, error) {
 	dir := filepath.Dir(path)
 	readFile := parameterFileReader(ctx)
 	f, err := jobspec.ParseWithOverride(name, path, src, readFile, func(f *jobspec.File) error {
@@ -41,33 +41,33 @@ func parseJobFileWithFlags(ctx context.Context, a *clibase.App, set changedFlags
 	if f.Spec.Service != nil && set.Changed("name") {
 		f.Spec.Name, f.Spec.GenerateName = flags.name, ""
 	}
-	flags.sources.FromFile = true
-	flags.sources.Imports = append(flags.sources.Imports, f.Imports()...)
-	if flags.sources.FileDirs == nil {
-		flags.sources.FileDirs = map[*pb.RoleSpec]string{}
+	flags.Sources.FromFile = true
+	flags.Sources.Imports = append(flags.Sources.Imports, f.Imports()...)
+	if flags.Sources.FileDirs == nil {
+		flags.Sources.FileDirs = map[*pb.RoleSpec]string{}
 	}
 	for _, role := range f.Spec.Roles {
-		flags.sources.FileDirs[role] = dir
+		flags.Sources.FileDirs[role] = dir
 	}
 	var errs jobspec.ErrorList
 	for _, role := range subjobs.Roles(f.Spec) {
 		local := f.Project(role)
 		// The project flags also apply to an inner job that has its own code.
 		if len(flags.roles) == 0 && local.InheritsFrom == nil {
-			local = flags.project.applyTo(local)
+			local = flags.Project.applyTo(local)
 		}
-		errs = append(errs, flags.setProject(role, local, dir)...)
+		errs = append(errs, flags.SetProject(role, local, dir)...)
 	}
-	return f, validateSpec(f.Spec, errs)
+	return f, ValidateSpec(f.Spec, errs)
 }
 
 // overrideFile applies the flags to a file in the directory dir. The spec has no defaults yet.
-func (s *specFlags) overrideFile(a *clibase.App, set changedFlags, f *jobspec.File, dir string) error {
+func (s *SpecFlags) overrideFile(a *clibase.App, set ChangedFlags, f *jobspec.File, dir string) error {
 	spec := f.Spec
 	if len(spec.Roles) == 0 && s.image != "" { // the image has a default command
 		spec.Roles = []*pb.RoleSpec{{Name: jobspec.DefaultRoleName, Count: 1}}
 	}
-	roles, err := s.selectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
+	roles, err := s.SelectRoles(set, spec, pb.ErrorKind_ERROR_KIND_INVALID)
 	if err != nil {
 		return clibase.ErrorAtField(err, f.Name)
 	}
@@ -80,7 +80,7 @@ func (s *specFlags) overrideFile(a *clibase.App, set changedFlags, f *jobspec.Fi
 	evaluationPriority := spec.EachCheckpoint.GetPriority()
 	fileDependencies := spec.After
 	fileParallel := spec.Array.GetParallel()
-	if errs := s.applyFlags(a, set, spec, roles); len(errs) > 0 {
+	if errs := s.ApplyFlags(a, set, spec, roles); len(errs) > 0 {
 		return &clibase.SpecErrors{Errs: errs}
 	}
 	if set.Changed("after") {
@@ -108,10 +108,10 @@ func addDependencies(inFile, inFlags []*pb.Dependency) []*pb.Dependency {
 }
 
 // overrideProject applies the flags to the project of a role from a file in the directory dir.
-func (s *specFlags) overrideProject(set changedFlags, role *pb.RoleSpec, local jobspec.Project, dir string) jobspec.Project {
-	changed := s.project.applyTo(local)
+func (s *SpecFlags) overrideProject(set ChangedFlags, role *pb.RoleSpec, local jobspec.Project, dir string) jobspec.Project {
+	changed := s.Project.applyTo(local)
 	switch {
-	case s.workdir != "" && !strings.HasPrefix(s.workdir, "/"):
+	case s.Workdir != "" && !strings.HasPrefix(s.Workdir, "/"):
 		changed.Dir = filepath.Clean(role.Workdir)
 		role.Workdir = jobspec.WorkdirFor(changed.Dir)
 	case set.Changed("workdir"):
@@ -126,7 +126,7 @@ func (s *specFlags) overrideProject(set changedFlags, role *pb.RoleSpec, local j
 
 // attributeErrors reports the errors of a file with overrides at their flags or at the file's
 // lines. withoutFlags has the errors of the unchanged file.
-func attributeErrors(set changedFlags, file string, errs, withoutFlags jobspec.ErrorList) *clibase.SpecErrors {
+func attributeErrors(set ChangedFlags, file string, errs, withoutFlags jobspec.ErrorList) *clibase.SpecErrors {
 	var inFile, inFlags jobspec.ErrorList
 	for _, e := range errs {
 		if slices.ContainsFunc(withoutFlags, func(old *fault.Error) bool { return old.Error() == e.Error() }) {

@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"cmp"
@@ -15,7 +15,7 @@ import (
 // scheduleFlags holds the flags that control when and where a job runs. The flags override a job
 // file.
 type scheduleFlags struct {
-	queue            string
+	Queue            string
 	priority         string
 	after            []string
 	array            string
@@ -38,7 +38,7 @@ type scheduleFlags struct {
 }
 
 func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&s.queue, "queue", "", "submit the job to `QUEUE`, such as vision/detection (default: the queue that \"llmos context queue\" shows)")
+	f.StringVar(&s.Queue, "queue", "", "submit the job to `QUEUE`, such as vision/detection (default: the queue that \"llmos context queue\" shows)")
 	f.StringVar(&s.priority, "priority", "normal", "schedule the job with this `PRIORITY`: low, normal, high, urgent, or a number from 0 to 100")
 	f.StringArrayVar(&s.after, "after", nil, "start only after `JOB` succeeds (repeatable); JOB:any accepts any outcome, and JOB:failed waits for a failure; with JOB:each, each array index waits for the same index of JOB")
 	f.StringVar(&s.array, "array", "", "run one job for each of these `INDICES`, as a job array; for example, 100 runs the indices 0 to 99, and 1-5,8 runs 1 to 5 and 8; to run at most 4 jobs at a time, append %4, as in 100%4")
@@ -61,7 +61,7 @@ func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // applyToSpec applies the flags that the user set to spec.
-func (s *scheduleFlags) applyToSpec(a *clibase.App, set changedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
+func (s *scheduleFlags) applyToSpec(a *clibase.App, set ChangedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
 	fault := func(err error, field string) {
 		if err != nil {
 			errs = append(errs, clibase.ErrorAtField(err, field))
@@ -85,7 +85,7 @@ func (s *scheduleFlags) applyToSpec(a *clibase.App, set changedFlags, spec *pb.J
 		}
 	}
 	if set.Changed("queue") {
-		spec.Queue = s.queue
+		spec.Queue = s.Queue
 	}
 	if set.Changed("may") {
 		spec.May = s.may
@@ -136,7 +136,7 @@ func (s *scheduleFlags) applyToSpec(a *clibase.App, set changedFlags, spec *pb.J
 }
 
 // applyCronFlags applies --cron, --time-zone and --overlap to spec.
-func (s *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault func(error, string)) {
+func (s *scheduleFlags) applyCronFlags(set ChangedFlags, spec *pb.JobSpec, fault func(error, string)) {
 	if set.Changed("cron") {
 		spec.Cron = &pb.CronSpec{Schedule: s.cron}
 	}
@@ -157,7 +157,7 @@ func (s *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault
 }
 
 // applyPlacementFlags applies --where and --within to spec.
-func (s *scheduleFlags) applyPlacementFlags(set changedFlags, spec *pb.JobSpec, fault func(error, string)) {
+func (s *scheduleFlags) applyPlacementFlags(set ChangedFlags, spec *pb.JobSpec, fault func(error, string)) {
 	if !set.Changed("where") && !set.Changed("within") {
 		return
 	}

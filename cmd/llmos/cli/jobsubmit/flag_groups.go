@@ -1,4 +1,4 @@
-package cli
+package jobsubmit
 
 import (
 	"slices"
@@ -10,10 +10,10 @@ import (
 // otherFlagsTitle is the heading of the flags that no group names.
 const otherFlagsTitle = "Other flags"
 
-// jobFlagGroups lists the help sections of the commands that describe a job, in display order.
-var jobFlagGroups = []struct {
-	title string
-	names []string
+// JobFlagGroups lists the help sections of the commands that describe a job, in display order.
+var JobFlagGroups = []struct {
+	Title string
+	Names []string
 }{
 	{"Common flags", []string{
 		"name", "tasks", "gpus", "cpu", "memory", "image", "env", "queue", "time-limit", "wait",
@@ -42,28 +42,28 @@ var jobFlagGroups = []struct {
 }
 
 func jobFlagGroupTitle(name string) string {
-	for _, group := range jobFlagGroups {
-		if slices.Contains(group.names, name) {
-			return group.title
+	for _, group := range JobFlagGroups {
+		if slices.Contains(group.Names, name) {
+			return group.Title
 		}
 	}
 	return otherFlagsTitle
 }
 
-// printJobCommandUsage is a cobra usage function that lists the flags under the headings of
-// jobFlagGroups. The flags of a group appear in the order of their registration.
-func printJobCommandUsage(cmd *cobra.Command) error {
+// PrintJobCommandUsage is a cobra usage function that lists the flags under the headings of
+// JobFlagGroups. The flags of a group appear in the order of their registration.
+func PrintJobCommandUsage(cmd *cobra.Command) error {
 	cmd.Printf("Usage:\n  %s\n\nExamples:\n%s\n", cmd.UseLine(), cmd.Example)
-	for _, group := range jobFlagGroups {
-		flags := pflag.NewFlagSet(group.title, pflag.ContinueOnError)
+	for _, group := range JobFlagGroups {
+		flags := pflag.NewFlagSet(group.Title, pflag.ContinueOnError)
 		flags.SortFlags = false
 		cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-			if jobFlagGroupTitle(flag.Name) == group.title {
+			if jobFlagGroupTitle(flag.Name) == group.Title {
 				flags.AddFlag(flag)
 			}
 		})
 		if flags.HasAvailableFlags() {
-			cmd.Printf("\n%s:\n%s", group.title, flags.FlagUsages())
+			cmd.Printf("\n%s:\n%s", group.Title, flags.FlagUsages())
 		}
 	}
 	return nil
