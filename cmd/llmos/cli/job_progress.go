@@ -18,8 +18,7 @@ import (
 )
 
 const (
-	progressBarWidth = 24 // in columns
-	maxShownMetrics  = 4  // metrics shown after the bar
+	maxShownMetrics = 4 // metrics shown after the bar
 )
 
 // jobStatusFormatter is the statusFormatter for a job. It turns successive job views into messages
@@ -212,10 +211,10 @@ func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 	case p.Steps <= 0:
 		return clibase.TruncateText(spin+" "+job.Id+"  "+strings.Join(f.progressFields(p, now), "  "), width)
 	}
-	done := int(progressBarWidth * min(max(p.Step, 0), p.Steps) / p.Steps)
+	done := int(clibase.ProgressBarWidth * min(max(p.Step, 0), p.Steps) / p.Steps)
 	head := fmt.Sprintf("%s %3d%%  ", job.Id, 100*min(max(p.Step, 0), p.Steps)/p.Steps)
-	tail := clibase.TruncateText("  "+strings.Join(f.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
-	return head + f.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + f.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
+	tail := clibase.TruncateText("  "+strings.Join(f.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-clibase.ProgressBarWidth, 1))
+	return head + f.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + f.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", clibase.ProgressBarWidth-done)) + tail
 }
 
 // summaryLine returns the final line, which describes how the job ended.

@@ -11,6 +11,7 @@ import (
 	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/cmd/llmos/cli/logscmd"
+	"llmos/cmd/llmos/cli/servecmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
 )
@@ -51,8 +52,8 @@ func commandsByGroup() map[string][]commandFactory {
 			{"notify", inspectcmd.NotifyCommand},
 		},
 		"serve": {
-			{"serve", serveCommand}, {"scale", scaleCommand}, {"rollback", rollbackCommand}, {"batch", batchCommand},
-			{"key", keyCommand},
+			{"serve", servecmd.ServeCommand}, {"scale", servecmd.ScaleCommand}, {"rollback", servecmd.RollbackCommand}, {"batch", servecmd.BatchCommand},
+			{"key", servecmd.KeyCommand},
 		},
 		"data": {
 			{"data", datacmd.DataCommand}, {"volume", datacmd.VolumeCommand},

@@ -11,6 +11,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/jobview"
 	"llmos/cmd/llmos/cli/logscmd"
+	"llmos/cmd/llmos/cli/servecmd"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
@@ -84,7 +85,7 @@ func waitForJobs(ctx context.Context, a *clibase.App, s *clibase.Session, views 
 			return waitForJob(ctx, a, s, job.GetId(), tasks > 1, false, asJSON)
 		}
 		if !asJSON {
-			return waitForServiceReady(ctx, a, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()}, &serviceEndpoints{})
+			return servecmd.WaitForServiceReady(ctx, a, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()}, &servecmd.ServiceEndpoints{})
 		}
 	}
 	watching, cancel := context.WithCancel(ctx)
@@ -132,21 +133,21 @@ type waitResult struct {
 
 // watchUntilDoneOrReady blocks until a job has finished or a service is ready.
 func watchUntilDoneOrReady(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job) (e waitResult) {
-	n, u := &jobStatusFormatter{colors: a.StderrColorizer()}, &rolloutStatusFormatter{}
+	n, u := &jobStatusFormatter{colors: a.StderrColorizer()}, &servecmd.RolloutStatusFormatter{}
 	e.err = s.WatchJob(ctx, job.GetId(), func(v *pb.JobView) error {
 		e.view = v
 		n.Observe(v, time.Time{})
 		if jobview.IsService(job) && !client.Finished(v.GetJob().GetState()) {
-			if u.Observe(v, time.Time{}); u.done {
-				return errServiceReady
+			if u.Observe(v, time.Time{}); u.Done {
+				return servecmd.ErrServiceReady
 			}
-			return u.err()
+			return u.Err()
 		}
 		return nil
 	})
-	if errors.Is(e.err, errServiceReady) {
+	if errors.Is(e.err, servecmd.ErrServiceReady) {
 		text := job.GetId() + " is ready"
-		if ready, wanted := u.countReadyReplicas(); ready < wanted {
+		if ready, wanted := u.CountReadyReplicas(); ready < wanted {
 			text += fmt.Sprintf(" with %d of %d replicas", ready, wanted)
 		}
 		return waitResult{view: e.view, text: text}

@@ -11,6 +11,7 @@ import (
 const (
 	PlainProgressInterval = 10 * time.Second // between progress lines when not on a terminal
 	PendingReasonDelay    = time.Second      // before a pending reason is printed; most jobs start sooner
+	ProgressBarWidth      = 24               // in columns
 	SpinnerInterval       = 100 * time.Millisecond
 )
 

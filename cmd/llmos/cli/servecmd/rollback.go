@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"llmos/server/serviceupdate"
 )
 
-func rollbackCommand(a *clibase.App) *cobra.Command {
+func RollbackCommand(a *clibase.App) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
 		Use: "rollback SERVICE", Short: "Roll back a service to its previous revision", Args: clibase.RequireArgCount(1, 1, "one service"), Example: "  llmos rollback chat",

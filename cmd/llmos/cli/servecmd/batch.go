@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"context"
@@ -58,7 +58,7 @@ Exit codes:
   1  Some requests failed. The output file contains the errors.
   2  The input file contains invalid requests.`
 
-func batchCommand(a *clibase.App) *cobra.Command {
+func BatchCommand(a *clibase.App) *cobra.Command {
 	o := &batchFlags{}
 	cmd := &cobra.Command{
 		Use: "batch FILE", Short: "Run batch inference on a file of requests", Long: batchLong, Args: clibase.RequireArgCount(1, 1, "one file of requests"),
@@ -213,10 +213,10 @@ func (b *batchProgress) statusLine(p batch.Progress, now time.Time, width int) s
 	if width == 0 {
 		return b.name + ": " + strings.Join(parts, ", ")
 	}
-	done := progressBarWidth * p.Finished() / max(p.Requests, 1)
+	done := clibase.ProgressBarWidth * p.Finished() / max(p.Requests, 1)
 	head := fmt.Sprintf("%s %3d%%  ", b.name, 100*p.Finished()/max(p.Requests, 1))
-	tail := clibase.TruncateText("  "+strings.Join(parts, "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
-	return head + b.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + b.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
+	tail := clibase.TruncateText("  "+strings.Join(parts, "  "), max(width-utf8.RuneCountInString(head)-clibase.ProgressBarWidth, 1))
+	return head + b.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + b.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", clibase.ProgressBarWidth-done)) + tail
 }
 
 // batchResultJSON is the output of `llmos batch -o json`.

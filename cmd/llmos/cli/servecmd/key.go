@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"cmp"
@@ -23,7 +23,7 @@ keys.
 
 To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 
-func keyCommand(a *clibase.App) *cobra.Command {
+func KeyCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: clibase.RequireArgCount(0, 0, "the subcommand create, ls or rm"),
 		Example: "  llmos key create --name web\n  llmos key ls\n  llmos key rm web",

@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"fmt"
@@ -40,7 +40,7 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 		}},
 	} {
 		fmt.Fprintf(&b, "# %s\n", story.name)
-		plain, drawn := &rolloutStatusFormatter{}, &rolloutStatusFormatter{tty: true}
+		plain, drawn := &RolloutStatusFormatter{}, &RolloutStatusFormatter{tty: true}
 		for i, v := range story.views {
 			now := clitest.FixedNow.Add(time.Duration(2*i) * time.Second)
 			for _, line := range plain.Observe(v, now) {
@@ -54,10 +54,10 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 				fmt.Fprintf(&b, "    %s\n", live)
 			}
 		}
-		if err := plain.err(); err != nil {
+		if err := plain.Err(); err != nil {
 			fmt.Fprintf(&b, "failed: %v\n", err)
 		} else {
-			fmt.Fprintf(&b, "done: %v\n", plain.done)
+			fmt.Fprintf(&b, "done: %v\n", plain.Done)
 		}
 	}
 	clitest.CheckGolden(t, "unfolding.golden", b.String())

@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"cmp"
@@ -18,9 +18,9 @@ import (
 // maxCrashRounds is the number of rounds of crashes after which the CLI stops waiting.
 const maxCrashRounds = 3
 
-// rolloutStatusFormatter is the statusFormatter for the rollout of a service revision. Its methods
+// RolloutStatusFormatter is the statusFormatter for the rollout of a service revision. Its methods
 // do not print or read the clock.
-type rolloutStatusFormatter struct {
+type RolloutStatusFormatter struct {
 	tty      bool
 	colors   clibase.Colorizer
 	revision uint64 // target revision; 0 means the latest in the first view
@@ -34,7 +34,7 @@ type rolloutStatusFormatter struct {
 	earlierCrashMS    int64                  // the latest round of crashes in the first view
 	crashing          bool                   // failure describes a crash loop
 	sawRollout        bool                   // a view has shown the rollout in progress
-	done              bool                   // the rollout is complete
+	Done              bool                   // the rollout is complete
 	failure           *fault.Error           // why the rollout cannot complete
 }
 
@@ -45,7 +45,7 @@ type timedReason struct {
 }
 
 // Observe records a new view of the service and returns one message for each notable change.
-func (f *rolloutStatusFormatter) Observe(v *pb.JobView, now time.Time) (messages []string) {
+func (f *RolloutStatusFormatter) Observe(v *pb.JobView, now time.Time) (messages []string) {
 	first := f.last == nil
 	if first {
 		f.startTime, f.reportedByReplica, f.pendingByReplica = now, map[string]string{}, map[string]timedReason{}
@@ -73,13 +73,13 @@ func (f *rolloutStatusFormatter) Observe(v *pb.JobView, now time.Time) (messages
 }
 
 // isTargetReplica reports whether r belongs to the target revision and is not being retired.
-func (f *rolloutStatusFormatter) isTargetReplica(r *pb.ReplicaView) bool {
+func (f *RolloutStatusFormatter) isTargetReplica(r *pb.ReplicaView) bool {
 	return r.GetStatus().GetRevision() == f.revision && r.GetStatus().GetRetireMs() == 0
 }
 
 // observeReplica records the state of a replica and returns the status to print. It returns "" for
 // a pending replica or a replica of another revision.
-func (f *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time) string {
+func (f *RolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time) string {
 	if !f.isTargetReplica(r) {
 		return ""
 	}
@@ -99,7 +99,7 @@ func (f *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time
 
 // keepsCrashing reports whether the server counts a crash loop of the target revision that no
 // rollback will end. The status also holds a series that has ended, so a new crash is required.
-func (f *rolloutStatusFormatter) keepsCrashing(service *pb.Job) bool {
+func (f *RolloutStatusFormatter) keepsCrashing(service *pb.Job) bool {
 	status := service.GetServing()
 	canRollBack := status.GetPrevious() != nil && status.Rollout != pb.RolloutState_ROLLOUT_STATE_DONE
 	if canRollBack && !service.GetSpec().GetService().GetRollout().GetKeep() {
@@ -109,9 +109,9 @@ func (f *rolloutStatusFormatter) keepsCrashing(service *pb.Job) bool {
 	return crashes.GetRounds() >= maxCrashRounds && crashes.Revision == f.revision && crashes.RoundMs > f.earlierCrashMS
 }
 
-// countReadyReplicas returns the number of ready replicas of the target revision and the desired
+// CountReadyReplicas returns the number of ready replicas of the target revision and the desired
 // number.
-func (f *rolloutStatusFormatter) countReadyReplicas() (ready, wanted int32) {
+func (f *RolloutStatusFormatter) CountReadyReplicas() (ready, wanted int32) {
 	for _, r := range f.last.GetReplicas() {
 		if f.isTargetReplica(r) && r.GetStatus().GetReady() {
 			ready++
@@ -131,9 +131,9 @@ func countServingReplicas(v *pb.JobView) (count int) {
 }
 
 // evaluateOutcome sets done if the rollout is complete, or failure if the rollout cannot complete.
-func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
+func (f *RolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	job, status := v.GetJob(), v.GetJob().GetServing()
-	ready, wanted := f.countReadyReplicas()
+	ready, wanted := f.CountReadyReplicas()
 	switch {
 	case client.Finished(job.GetState()) || job.GetState() == pb.JobState_JOB_STATE_STOPPING:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
@@ -149,14 +149,14 @@ func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 			Hint("to see the cause, run: llmos why %s", job.GetId())
 	case status.GetRollout() != pb.RolloutState_ROLLOUT_STATE_DONE:
 		f.sawRollout = true
-		f.done = wanted == 0 && f.blocked // the next request gets the new revision
+		f.Done = wanted == 0 && f.blocked // the next request gets the new revision
 	default:
-		f.done = ready >= wanted || f.sawRollout && ready > 0
+		f.Done = ready >= wanted || f.sawRollout && ready > 0
 	}
 }
 
-// err returns the rollout's failure, or nil if the rollout has not failed.
-func (f *rolloutStatusFormatter) err() error {
+// Err returns the rollout's failure, or nil if the rollout has not failed.
+func (f *RolloutStatusFormatter) Err() error {
 	if f.failure == nil {
 		return nil
 	}
@@ -165,7 +165,7 @@ func (f *rolloutStatusFormatter) err() error {
 
 // DelayedMessages returns the pending reasons that have persisted for PendingReasonDelay. On a
 // terminal it returns nothing, because the status line shows a reason.
-func (f *rolloutStatusFormatter) DelayedMessages(now time.Time) (messages []string) {
+func (f *RolloutStatusFormatter) DelayedMessages(now time.Time) (messages []string) {
 	if f.tty || f.last == nil {
 		return nil
 	}
@@ -180,11 +180,11 @@ func (f *rolloutStatusFormatter) DelayedMessages(now time.Time) (messages []stri
 
 // StatusLine returns the terminal status line, at most width columns wide. It returns "" once the
 // rollout has completed or failed.
-func (f *rolloutStatusFormatter) StatusLine(now time.Time, width int) string {
-	if f.done || f.failure != nil {
+func (f *RolloutStatusFormatter) StatusLine(now time.Time, width int) string {
+	if f.Done || f.failure != nil {
 		return ""
 	}
-	ready, wanted := f.countReadyReplicas()
+	ready, wanted := f.CountReadyReplicas()
 	spin := string(clibase.SpinnerFrames[int(now.Sub(f.startTime)/clibase.SpinnerInterval)%len(clibase.SpinnerFrames)])
 	text := fmt.Sprintf("%s %s %s  %d of %s ready", spin, f.last.GetJob().GetId(), clibase.FormatDuration(now.Sub(f.startTime)), ready, humanize.Plural(int(wanted), "replica"))
 	if f.last.GetJob().GetServing().GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
@@ -200,7 +200,7 @@ func (f *rolloutStatusFormatter) StatusLine(now time.Time, width int) string {
 }
 
 // formatServiceUsage formats a service's URLs and an example request.
-func formatServiceUsage(t clibase.Colorizer, spec *pb.JobSpec, s serviceEndpoints) string {
+func formatServiceUsage(t clibase.Colorizer, spec *pb.JobSpec, s ServiceEndpoints) string {
 	var b strings.Builder
 	replicas := jobview.FormatReplicaRange(spec.GetService())
 	if s.ReadyReplicas < s.DesiredReplicas {

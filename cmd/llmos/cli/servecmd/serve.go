@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"cmp"
@@ -75,7 +75,7 @@ Example service file:
 
 To install the llmos server or agent as a systemd unit, see "llmos service".`
 
-func serveCommand(a *clibase.App) *cobra.Command {
+func ServeCommand(a *clibase.App) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
 		Use: "serve (FILE | URL | -- COMMAND [ARGUMENT...])", Short: "Deploy or update a model service", Long: serveLong,
@@ -187,9 +187,9 @@ func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Sessi
 		err = serviceupdate.AcceptDowntime(ctx, s, resp, gap)
 	}
 	a.PrintWarnings(resp.Warnings)
-	out := serviceEndpoints{JobID: resp.JobId, Revision: resp.Revision}
+	out := ServiceEndpoints{JobID: resp.JobId, Revision: resp.Revision}
 	if err == nil && !o.noWait {
-		err = waitForServiceReady(ctx, a, s, shown, resp, &out)
+		err = WaitForServiceReady(ctx, a, s, shown, resp, &out)
 	}
 	if err != nil {
 		return err
@@ -220,29 +220,29 @@ func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *s
 	return nil, s.DiagnoseError(f)
 }
 
-// errServiceReady stops the watch when the service is ready.
-var errServiceReady = errors.New("the service is ready")
+// ErrServiceReady stops the watch when the service is ready.
+var ErrServiceReady = errors.New("the service is ready")
 
-// waitForServiceReady waits for the rollout to complete and copies the actual replica range into
+// WaitForServiceReady waits for the rollout to complete and copies the actual replica range into
 // shown and the replica counts into out. An interrupt ends the wait, but not the rollout.
-func waitForServiceReady(ctx context.Context, a *clibase.App, s *clibase.Session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *serviceEndpoints) error {
-	u := &rolloutStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
+func WaitForServiceReady(ctx context.Context, a *clibase.App, s *clibase.Session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *ServiceEndpoints) error {
+	u := &RolloutStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
 	w := &clibase.StatusPrinter{A: a, Formatter: u, UseStatusLine: a.ErrTTY}
 	stopDrawing := w.StartRedrawLoop()
 	err := s.WatchJob(ctx, resp.JobId, func(v *pb.JobView) error {
 		w.Update(v)
-		if u.done {
+		if u.Done {
 			if has := v.GetJob().GetSpec().GetService(); has != nil {
 				shown.Service.ReplicasMin, shown.Service.ReplicasMax = has.ReplicasMin, has.ReplicasMax
 			}
-			return errServiceReady
+			return ErrServiceReady
 		}
-		return u.err()
+		return u.Err()
 	})
 	stopDrawing()
 	switch {
-	case errors.Is(err, errServiceReady):
-		if ready, wanted := u.countReadyReplicas(); ready < wanted {
+	case errors.Is(err, ErrServiceReady):
+		if ready, wanted := u.CountReadyReplicas(); ready < wanted {
 			out.ReadyReplicas = ready
 			out.DesiredReplicas = wanted
 			a.PrintWarnings([]string{fmt.Sprintf("the update is complete, but only %d of %d replicas are ready; for the cause, run: llmos why %s", ready, wanted, resp.JobId)})
@@ -270,8 +270,8 @@ func explainCrashes(ctx context.Context, s *clibase.Session, serviceID string, f
 	return failure
 }
 
-// serviceEndpoints is the output of `llmos serve -o json`.
-type serviceEndpoints struct {
+// ServiceEndpoints is the output of `llmos serve -o json`.
+type ServiceEndpoints struct {
 	JobID    string   `json:"job_id"`
 	Revision uint64   `json:"revision"`
 	BaseURL  string   `json:"base_url"` // for OpenAI clients; empty if no gateway is known
@@ -286,7 +286,7 @@ type serviceEndpoints struct {
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
-func showServiceEndpoints(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, spec *pb.JobSpec, out serviceEndpoints) error {
+func showServiceEndpoints(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, spec *pb.JobSpec, out ServiceEndpoints) error {
 	ctx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
 	out.Models = spec.GetService().GetModels()

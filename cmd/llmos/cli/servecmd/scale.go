@@ -1,4 +1,4 @@
-package cli
+package servecmd
 
 import (
 	"cmp"
@@ -12,7 +12,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func scaleCommand(a *clibase.App) *cobra.Command {
+func ScaleCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{
