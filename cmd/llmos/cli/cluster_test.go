@@ -192,7 +192,7 @@ func TestCommandsGiveExpectedOutputAndExitCode(t *testing.T) {
 }
 
 func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
-	failed := jobLifecycleViews()
+	failed := clitest.JobLifecycleViews()
 	end := failed[len(failed)-1]
 	end.Job.State, end.Job.ExitCode, end.Job.Reason = pb.JobState_JOB_STATE_FAILED, 42, "rank 0: exit 42"
 	end.Attempt.Cause, end.Attempt.CauseTask, end.Attempt.ExitCode = end.Job.Reason, "train-1.e2.r0", 42
@@ -217,7 +217,7 @@ func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
 
 func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 	for _, follow := range []string{"--wait", "--follow"} {
-		s := &fakeServer{views: jobLifecycleViews()[:3], hang: true, watching: make(chan struct{})}
+		s := &fakeServer{views: clitest.JobLifecycleViews()[:3], hang: true, watching: make(chan struct{})}
 		a, _, errOut, _ := startFakeServer(t, s)
 		ctx, cancel := context.WithCancelCause(t.Context())
 		go func() {

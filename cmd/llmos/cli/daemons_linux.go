@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/daemon"
 	"llmos/cmd/llmos/daemon/daemonconfig"
@@ -65,7 +66,7 @@ func daemons(a *clibase.App) *daemon.Commands {
 			}
 		},
 		EnsureValidCertificate: a.EnsureValidCertificate,
-		JobIDsInStopOrder:      jobIDsInStopOrder,
+		JobIDsInStopOrder:      runcmd.JobIDsInStopOrder,
 		HideTokensError:        errHideTokens,
 	}
 }

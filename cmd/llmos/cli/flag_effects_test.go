@@ -161,7 +161,7 @@ func newCommandRunner(t *testing.T, command string) *commandRunner {
 	return r
 }
 
-// runCommand runs a command line in a new working directory.
+// RunCommand runs a command line in a new working directory.
 func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult) {
 	s, a, out, errOut, clientDir := r.server, r.app, r.out, r.errOut, r.clientDir
 	out.Reset()

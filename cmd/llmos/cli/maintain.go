@@ -176,7 +176,7 @@ func (o *maintenanceOutput) progress(node, text string) {
 	o.app.Eprintf("%s: %s\n", node, clibase.SanitizeLine(text))
 }
 
-// runCommand runs the operator's command for one node.
+// RunCommand runs the operator's command for one node.
 func (o *maintenanceOutput) runCommand(ctx context.Context, command []string, n *pb.Node) error {
 	// A node chooses its own name, and the command is likely to pass that name to a shell or to ssh.
 	if strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") != "" || strings.HasPrefix(n.Name, "-") {

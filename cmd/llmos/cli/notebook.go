@@ -13,6 +13,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/jobsubmit"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
@@ -51,7 +52,7 @@ Code in a notebook can submit jobs with the llmos Python SDK.`
 // notebookSession holds the state of one run of `llmos notebook`.
 type notebookSession struct {
 	a           *clibase.App
-	flags       runFlags
+	flags       runcmd.RunFlags
 	cluster     *client.Client
 	job         string
 	epoch       uint64 // attempt that the session is connected to
@@ -78,12 +79,12 @@ func notebookCommand(a *clibase.App) *cobra.Command {
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := a.OpenSession(cmd.Context(), &v.flags.conn)
+			s, err := a.OpenSession(cmd.Context(), &v.flags.Conn)
 			if err != nil {
 				return err
 			}
 			defer s.SaveAndClose()
-			if err := s.CheckReachable(cmd.Context(), v.flags.conn.Timeout); err != nil {
+			if err := s.CheckReachable(cmd.Context(), v.flags.Conn.Timeout); err != nil {
 				return err
 			}
 			v.cluster = s.Client
@@ -98,9 +99,9 @@ func notebookCommand(a *clibase.App) *cobra.Command {
 	cmd.Flags().IntVar(&v.port, "port", 0, "local `PORT` for JupyterLab (default: 8888, or a free port if 8888 is in use)")
 	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
 	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")
-	v.flags.addContinueFlag(cmd)
-	v.flags.conn.AddFlags(cmd)
-	v.flags.spec.AddInteractiveFlags(cmd.Flags())
+	v.flags.AddContinueFlag(cmd)
+	v.flags.Conn.AddFlags(cmd)
+	v.flags.Spec.AddInteractiveFlags(cmd.Flags())
 	return cmd
 }
 
@@ -109,13 +110,13 @@ func (s *notebookSession) logf(format string, args ...any) { s.a.Eprintf(format+
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
 func (s *notebookSession) submitAndConnect(cmd *cobra.Command, cluster *clibase.Session) error {
-	spec, err := jobsubmit.SpecForInteractiveJob(s.a, cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
+	spec, err := jobsubmit.SpecForInteractiveJob(s.a, cmd.Flags(), &s.flags.Spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}
 	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, s.idleTimeout.Milliseconds()
 	ctx := cmd.Context()
-	if spec, err = prepareInteractiveJob(s.a, cmd, cluster, &s.flags, spec); err != nil {
+	if spec, err = runcmd.PrepareInteractiveJob(s.a, cmd, cluster, &s.flags, spec); err != nil {
 		return err
 	}
 	submitted, err := s.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})
@@ -159,7 +160,7 @@ func (s *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 		defer close(shown)
 		s.printAndOpenURL(joined, "http://"+net.JoinHostPort("127.0.0.1", strconv.Itoa(local)), token)
 	}()
-	err = execcmd.ForwardPorts(joined, s.a, &s.flags.conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
+	err = execcmd.ForwardPorts(joined, s.a, &s.flags.Conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
 	why := context.Cause(joined)
 	leave(nil)
 	<-shown

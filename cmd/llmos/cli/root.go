@@ -11,6 +11,7 @@ import (
 	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/cmd/llmos/cli/logscmd"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/cli/servecmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
@@ -38,12 +39,12 @@ var commandGroups = []cobra.Group{
 func commandsByGroup() map[string][]commandFactory {
 	return map[string][]commandFactory{
 		"run": {
-			{"run", runCommand}, {"plan", planCommand}, {"stop", stopCommand}, {"rm", removeCommand}, {"update", updateCommand},
-			{"wait", waitCommand}, {"signal", signalCommand}, {"give", giveCommand}, {"shell", shellCommand},
+			{"run", runcmd.RunCommand}, {"plan", runcmd.PlanCommand}, {"stop", runcmd.StopCommand}, {"rm", runcmd.RemoveCommand}, {"update", runcmd.UpdateCommand},
+			{"wait", runcmd.WaitCommand}, {"signal", runcmd.SignalCommand}, {"give", runcmd.GiveCommand}, {"shell", shellCommand},
 			{"workspace", workspaceCommand}, {"notebook", notebookCommand},
 			{"exec", execcmd.ExecCommand}, {"attach", execcmd.AttachCommand}, {"forward", execcmd.ForwardCommand},
 			{"ssh-config", execcmd.SSHConfigCommand}, {"ssh-proxy", execcmd.SSHProxyCommand}, {"sftp-server", execcmd.SFTPServerCommand},
-			{"build-env", buildEnvCommand}, {"prepare-project", prepareProjectCommand},
+			{"build-env", buildEnvCommand}, {"prepare-project", runcmd.PrepareProjectCommand},
 		},
 		"inspect": {
 			{"ps", inspectcmd.PSCommand}, {"logs", logscmd.LogsCommand}, {"why", inspectcmd.WhyCommand}, {"pull", inspectcmd.PullCommand}, {"top", inspectcmd.TopCommand},

@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/inspectcmd"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/usagereport"
@@ -154,10 +155,10 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 		showSchedulerSettings(a, &pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
 	})
 	part("plan", func() {
-		showPlan(a, &pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")
+		runcmd.ShowPlan(a, &pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")
 	})
 	part("plan, waits", func() {
-		showPlan(a, &pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
+		runcmd.ShowPlan(a, &pb.JobSpec{GenerateName: "train", Array: &pb.ArraySpec{Count: 3}}, &pb.PlanJobResponse{Explanation: &pb.Explanation{Reason: "needs 8 GPUs at once; 6 are free",
 			Remedy: "it starts when first-1 ends", WouldStart: []string{"with 6 GPUs"}, ExpectedStartMs: clitest.FixedNow.Add(140 * time.Minute).UnixMilli(), Details: []string{"gpu-1: 6 of 8 free"}}}, "")
 	})
 	part("ps", func() { inspectcmd.ShowJobs(a, exampleJobsOfAllKinds(), nil, false, false) })

@@ -11,6 +11,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/jobsubmit"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -21,7 +22,7 @@ const defaultShellIdleTimeout = 30 * time.Minute
 
 // shellFlags holds the flags of `llmos shell`.
 type shellFlags struct {
-	run  runFlags
+	run  runcmd.RunFlags
 	idle time.Duration
 	keep bool
 }
@@ -48,13 +49,13 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 		RunE: func(cmd *cobra.Command, args []string) error { return runShell(a, cmd, f, args) },
 	}
 	f.addFlags(cmd)
-	f.run.addContinueFlag(cmd)
-	f.run.spec.AddInteractiveFlags(cmd.Flags())
+	f.run.AddContinueFlag(cmd)
+	f.run.Spec.AddInteractiveFlags(cmd.Flags())
 	return cmd
 }
 
 func (f *shellFlags) addFlags(cmd *cobra.Command) {
-	f.run.conn.AddFlags(cmd)
+	f.run.Conn.AddFlags(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
 	cmd.SetUsageFunc(jobsubmit.PrintJobCommandUsage)
@@ -71,7 +72,7 @@ func (f *shellFlags) checkIdleTimeout() error {
 }
 
 func runShell(a *clibase.App, cmd *cobra.Command, f *shellFlags, args []string) error {
-	spec, err := jobsubmit.SpecForInteractiveJob(a, cmd.Flags(), &f.run.spec, "shell", taskconventions.ShellCommand())
+	spec, err := jobsubmit.SpecForInteractiveJob(a, cmd.Flags(), &f.run.Spec, "shell", taskconventions.ShellCommand())
 	if err != nil {
 		return err
 	}
@@ -80,12 +81,12 @@ func runShell(a *clibase.App, cmd *cobra.Command, f *shellFlags, args []string) 
 	}
 	spec.Roles[0].IdleAfterMs = f.idle.Milliseconds()
 	ctx := cmd.Context()
-	s, err := a.OpenSession(ctx, &f.run.conn)
+	s, err := a.OpenSession(ctx, &f.run.Conn)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	if spec, err = prepareInteractiveJob(a, cmd, s, &f.run, spec); err != nil {
+	if spec, err = runcmd.PrepareInteractiveJob(a, cmd, s, &f.run, spec); err != nil {
 		return err
 	}
 	return startShell(ctx, a, s, f, spec, args)
@@ -93,8 +94,8 @@ func runShell(a *clibase.App, cmd *cobra.Command, f *shellFlags, args []string) 
 
 // startShell submits a shell job, and runs a shell or the command args in the job.
 func startShell(ctx context.Context, a *clibase.App, s *clibase.Session, f *shellFlags, spec *pb.JobSpec, args []string) error {
-	f.run.requestID = clibase.NewRequestID()
-	resp, err := submitJob(ctx, a, s, &f.run, f.run.requestID, spec)
+	f.run.RequestID = clibase.NewRequestID()
+	resp, err := runcmd.SubmitJob(ctx, a, s, &f.run, f.run.RequestID, spec)
 	if err != nil {
 		return err
 	}

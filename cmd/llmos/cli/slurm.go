@@ -9,6 +9,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/jobsubmit"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/slurmcluster"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -37,7 +38,7 @@ llmos provides sbatch, srun, salloc, squeue, scancel, sacct, scontrol and sinfo.
 // jobFileSubmitter implements slurmcluster.Submitter.
 type jobFileSubmitter struct {
 	a       *clibase.App
-	flags   runFlags // the defaults of `llmos run`
+	flags   runcmd.RunFlags // the defaults of `llmos run`
 	jobs    *jobsubmit.Submission
 	session *clibase.Session
 }
@@ -48,9 +49,9 @@ func (j *jobFileSubmitter) Load(ctx context.Context, names []string) (ordered []
 	}
 	defaults := &cobra.Command{}
 	defaults.SetContext(ctx)
-	j.flags.conn.AddFlags(defaults)
-	j.flags.spec.AddFlags(defaults.Flags())
-	j.jobs, err = jobsubmit.LoadSubmission(j.a, defaults, &j.flags.spec, names)
+	j.flags.Conn.AddFlags(defaults)
+	j.flags.Spec.AddFlags(defaults.Flags())
+	j.jobs, err = jobsubmit.LoadSubmission(j.a, defaults, &j.flags.Spec, names)
 	if err != nil {
 		return nil, err
 	}
@@ -76,11 +77,11 @@ func (j *jobFileSubmitter) Submit(ctx context.Context, i int, requestID string, 
 			spec.After[k].Job = earlierIDs[need]
 		}
 	}
-	if err := jobsubmit.NewJobPreparer(j.a, j.session, &j.flags.spec, j.flags.conn.Timeout).PrepareJobs(ctx, spec); err != nil {
+	if err := jobsubmit.NewJobPreparer(j.a, j.session, &j.flags.Spec, j.flags.Conn.Timeout).PrepareJobs(ctx, spec); err != nil {
 		return "", err
 	}
-	j.flags.requestID = requestID
-	resp, err := submitJob(ctx, j.a, j.session, &j.flags, requestID, spec)
+	j.flags.RequestID = requestID
+	resp, err := runcmd.SubmitJob(ctx, j.a, j.session, &j.flags, requestID, spec)
 	if err != nil {
 		return "", j.jobs.AddErrorLocation(err, i)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/jobsubmit"
+	"llmos/cmd/llmos/cli/runcmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
 )
@@ -142,7 +143,7 @@ func TestEveryRunFlagHasOverrideCase(t *testing.T) {
 		name, _, _ := strings.Cut(strings.TrimPrefix(c.flags, "--"), "=")
 		covered = append(covered, name)
 	}
-	runCommand(new(clibase.App)).Flags().VisitAll(func(f *pflag.Flag) {
+	runcmd.RunCommand(new(clibase.App)).Flags().VisitAll(func(f *pflag.Flag) {
 		if !slices.Contains(covered, f.Name) {
 			t.Errorf("add --%s to overrideCases or runFlagsWithoutField", f.Name)
 		}

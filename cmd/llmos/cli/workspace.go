@@ -12,6 +12,7 @@ import (
 	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/jobsubmit"
+	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/client"
@@ -59,7 +60,7 @@ delete workspaces, use "llmos volume".`,
 	}
 	f.addFlags(cmd)
 	cmd.Flags().StringVar(&f.size, "size", "100Gi", "limit the files of a new workspace to `SIZE`")
-	f.run.spec.AddInteractiveFlags(cmd.Flags())
+	f.run.Spec.AddInteractiveFlags(cmd.Flags())
 	for _, name := range flagsWithoutUseInWorkspace {
 		cmd.Flags().Lookup(name).Hidden = true
 	}
@@ -77,7 +78,7 @@ func runWorkspace(a *clibase.App, cmd *cobra.Command, f *workspaceFlags, name st
 	if err := f.checkIdleTimeout(); err != nil {
 		return err
 	}
-	s, err := a.OpenSession(cmd.Context(), &f.run.conn)
+	s, err := a.OpenSession(cmd.Context(), &f.run.Conn)
 	if err != nil {
 		return err
 	}
@@ -125,9 +126,9 @@ func dropMissingSecret(a *clibase.App, spec *pb.JobSpec, err error) bool {
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
 func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
-	view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, name, cmp.Or(f.run.spec.Schedule.Queue, s.ContextQueue()))
+	view, _, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, name, cmp.Or(f.run.Spec.Schedule.Queue, s.ContextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-		if f.run.spec.Schedule.Queue != "" {
+		if f.run.Spec.Schedule.Queue != "" {
 			return nil, nil, nil
 		}
 		view, err = findWorkspaceInAnyQueue(ctx, s, f, name)
@@ -140,7 +141,7 @@ func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, n
 		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a shared volume of queue %s, not a workspace", name, d.Queue).
 			Hint("choose another name, or mount the volume with: llmos shell --volume %s", name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, f.run.Conn.Timeout)
 	defer cancel()
 	for _, ref := range []string{view.Volume.Writer.GetJobId(), name} { // a pending job is not the writer yet
 		if ref == "" {
@@ -152,7 +153,7 @@ func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, n
 		}
 		job := found.GetJob()
 		isActive := job != nil && !client.Finished(job.State) && job.State != pb.JobState_JOB_STATE_STOPPING
-		if isActive && homeVolumeOf(job.Spec).GetId() == d.Id && isInteractiveSpec(job.Spec) {
+		if isActive && runcmd.HomeVolumeOf(job.Spec).GetId() == d.Id && runcmd.IsInteractiveSpec(job.Spec) {
 			return view.Volume, job, nil
 		}
 	}
@@ -161,7 +162,7 @@ func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, n
 
 // findWorkspaceInAnyQueue returns the volume of the user's only workspace with the given name, or nil.
 func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (found *pb.VolumeView, err error) {
-	listCtx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
+	listCtx, cancel := context.WithTimeout(ctx, f.run.Conn.Timeout)
 	defer cancel()
 	list, err := datacmd.ListAllVolumes(listCtx, s, "")
 	if err != nil {
@@ -172,7 +173,7 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspa
 		if !d.Personal || d.Name != name {
 			continue
 		}
-		view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, d.Id, "")
+		view, _, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, d.Id, "")
 		switch {
 		case err != nil:
 			return nil, err
@@ -216,7 +217,7 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 	}
 	spec := proto.CloneOf(v.Workspace)
 	role := spec.Roles[0]
-	if !isInteractiveSpec(spec) || len(role.Ports) > 0 { // a notebook or a batch job has used the volume as its home
+	if !runcmd.IsInteractiveSpec(spec) || len(role.Ports) > 0 { // a notebook or a batch job has used the volume as its home
 		spec = &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Queue: spec.Queue, Priority: jobspec.DefaultPriority, Roles: spec.Roles}
 		spec.May = []string{jobspec.PermissionSubmit}
 		role.Command = taskconventions.ShellCommand()
@@ -235,16 +236,16 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 		return nil, err
 	}
 	submit.RemoveGitLabels(spec)
-	if err := applyFlagsToRerunSpec(a, flags, &f.run.spec, spec); err != nil {
+	if err := runcmd.ApplyFlagsToRerunSpec(a, flags, &f.run.Spec, spec); err != nil {
 		return nil, err
 	}
-	if homeVolumeOf(spec).GetName() != name {
+	if runcmd.HomeVolumeOf(spec).GetName() != name {
 		return nil, errHomeVolumeFlag(name)
 	}
 	if !flags.Changed("input") {
 		return spec, nil
 	}
-	return spec, jobsubmit.NewJobPreparer(a, s, &f.run.spec, f.run.conn.Timeout).PrepareInputs(cmd.Context(), spec)
+	return spec, jobsubmit.NewJobPreparer(a, s, &f.run.Spec, f.run.Conn.Timeout).PrepareInputs(cmd.Context(), spec)
 }
 
 func errHomeVolumeFlag(name string) error {
@@ -254,7 +255,7 @@ func errHomeVolumeFlag(name string) error {
 // dropMissingInputs removes the inputs and volumes that no longer exist, so that the workspace can always
 // open. It warns about each loss. The code and the environment are no loss if the workspace has its own copy.
 func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, f *workspaceFlags, spec *pb.JobSpec) error {
-	ctx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, f.run.Conn.Timeout)
 	defer cancel()
 	role := spec.Roles[0]
 	var inputs []*pb.InputSpec
@@ -280,7 +281,7 @@ func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, 
 	}
 	mounts := role.Volumes[:1:1]
 	for _, m := range role.Volumes[1:] {
-		switch _, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, m.Name, spec.Queue); {
+		switch _, _, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, m.Name, spec.Queue); {
 		case err == nil:
 			mounts = append(mounts, m)
 		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
@@ -296,7 +297,7 @@ func dropMissingInputs(ctx context.Context, a *clibase.App, s *clibase.Session, 
 // warnIfProjectIsNotInstalled warns if the stored files of a workspace lack the copy of the project. That
 // happens if the workspace's first job has ended early.
 func warnIfProjectIsNotInstalled(ctx context.Context, a *clibase.App, s *clibase.Session, f *workspaceFlags, home *pb.VolumeMount) error {
-	view, index, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, home.Id, "")
+	view, index, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, home.Id, "")
 	if err != nil {
 		return err
 	}

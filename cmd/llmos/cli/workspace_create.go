@@ -39,7 +39,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 	if err != nil {
 		return nil, err
 	}
-	flags := &f.run.spec
+	flags := &f.run.Spec
 	flags.Sources.NoEnvironment = true
 	if dir != "" {
 		flags.Project.Code = string(jobspec.CodeUpload)
@@ -54,7 +54,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 	if slices.ContainsFunc(role.Volumes, func(m *pb.VolumeMount) bool { return m.Name == name || m.Project != "" }) {
 		return nil, errHomeVolumeFlag(name)
 	}
-	p := jobsubmit.NewJobPreparer(a, s, flags, f.run.conn.Timeout)
+	p := jobsubmit.NewJobPreparer(a, s, flags, f.run.Conn.Timeout)
 	p.WaitForBuilds = true
 	if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 	if err := uploadGitHistory(cmd.Context(), a, s, dir, home.Project, req); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), f.run.conn.Timeout)
+	ctx, cancel := context.WithTimeout(cmd.Context(), f.run.Conn.Timeout)
 	defer cancel()
 	if _, err := s.CreateVolume(ctx, req); err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *
 // removeVolumeIfUnused removes a volume that no task has ever had. Such a volume has at most the git history
 // of an interrupted creation, which may not match the code of this one.
 func removeVolumeIfUnused(ctx context.Context, s *clibase.Session, f *workspaceFlags, id string) (isRemoved bool, err error) {
-	view, _, err := datacmd.GetVolume(ctx, s, f.run.conn.Timeout, id, "") // a job may have run during the upload
+	view, _, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, id, "") // a job may have run during the upload
 	if err != nil {
 		return false, err
 	}
@@ -109,7 +109,7 @@ func removeVolumeIfUnused(ctx context.Context, s *clibase.Session, f *workspaceF
 	if !hasOnlyFirstContent || view.Status == pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED {
 		return false, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.run.conn.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, f.run.Conn.Timeout)
 	defer cancel()
 	_, err = s.RemoveVolume(ctx, &pb.RemoveVolumeRequest{Name: id})
 	return err == nil, err

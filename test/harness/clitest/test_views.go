@@ -86,3 +86,26 @@ func ExampleClusterStatus() *pb.ClusterStatus {
 			{Id: "s-3", Addr: "10.0.0.3:7300"}},
 		Upgrade: &pb.Upgrade{StateVersion: 5, StateVersionNext: 5, RaiseInMs: -1, WaitsFor: "server s-3 at 10.0.0.3:7300 is unreachable and may run an older llmos version"}}
 }
+
+// JobLifecycleViews returns the views that WatchJob sends for a job that is pending, runs, fails,
+// runs again and finishes.
+func JobLifecycleViews() []*pb.JobView {
+	step := func(epoch uint64, at int64) *pb.JobView {
+		v := JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
+		v.Job.Epoch = epoch
+		v.Attempt = &pb.Attempt{Epoch: epoch, State: pb.AttemptState_ATTEMPT_STATE_LIVE}
+		if at > 0 {
+			v.Progress = []*pb.Progress{{Step: at, Steps: 400, Values: map[string]float64{"loss": 4 - float64(at)/200, "tokens_per_s": 5400, "grad_norm": 0.5}}}
+		}
+		return v
+	}
+	pending := JobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
+	pending.Job.Epoch, pending.Tasks, pending.WaitingReason = 0, nil, "needs 2 devices; 1 is free"
+	ending := step(1, 120)
+	ending.Attempt.State, ending.Attempt.Cause = pb.AttemptState_ATTEMPT_STATE_ENDING, "rank 1: exit 3"
+	again := JobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
+	again.Attempt, again.WaitingReason = ending.Attempt, "is being placed again"
+	done := step(2, 400)
+	done.Job.State, done.Job.StartedMs, done.Job.FinishedMs = pb.JobState_JOB_STATE_SUCCEEDED, 1000, 76_000
+	return []*pb.JobView{pending, pending, step(1, 0), step(1, 10), step(1, 120), ending, again, step(2, 0), step(2, 100), step(2, 300), done}
+}

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"cmp"
@@ -27,7 +27,7 @@ type stopFlags struct {
 	all           bool
 }
 
-func stopCommand(a *clibase.App) *cobra.Command {
+func StopCommand(a *clibase.App) *cobra.Command {
 	o := &stopFlags{}
 	cmd := &cobra.Command{
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
@@ -176,13 +176,13 @@ func selectJobsToStop(ctx context.Context, a *clibase.App, s *clibase.Session, f
 		clibase.ReplaceUserIDs(ctx, s, jobs, func(v *pb.JobView) *string { return &v.Job.User })
 	}
 	jobs = slices.DeleteFunc(jobs, func(v *pb.JobView) bool { return !isOwned(v) })
-	return jobIDsInStopOrder(jobs), nil
+	return JobIDsInStopOrder(jobs), nil
 }
 
-// jobIDsInStopOrder returns the IDs to stop for jobs, which are in submission order. It omits the
+// JobIDsInStopOrder returns the IDs to stop for jobs, which are in submission order. It omits the
 // jobs that stop with their array, service or owner. Pending jobs come first, so that none starts
 // in the place of a stopped job. Dependents come before their dependencies.
-func jobIDsInStopOrder(jobs []*pb.JobView) []string {
+func JobIDsInStopOrder(jobs []*pb.JobView) []string {
 	var pending, others []string
 	for _, row := range slices.Backward(jobview.GroupJobsIntoRows(jobs, false)) {
 		switch job := row.View.GetJob(); {

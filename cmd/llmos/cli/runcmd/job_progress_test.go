@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"fmt"
@@ -13,29 +13,6 @@ import (
 	"llmos/test/harness/clitest"
 )
 
-// jobLifecycleViews returns the views that WatchJob sends for a job that is pending, runs, fails,
-// runs again and finishes.
-func jobLifecycleViews() []*pb.JobView {
-	step := func(epoch uint64, at int64) *pb.JobView {
-		v := clitest.JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
-		v.Job.Epoch = epoch
-		v.Attempt = &pb.Attempt{Epoch: epoch, State: pb.AttemptState_ATTEMPT_STATE_LIVE}
-		if at > 0 {
-			v.Progress = []*pb.Progress{{Step: at, Steps: 400, Values: map[string]float64{"loss": 4 - float64(at)/200, "tokens_per_s": 5400, "grad_norm": 0.5}}}
-		}
-		return v
-	}
-	pending := clitest.JobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
-	pending.Job.Epoch, pending.Tasks, pending.WaitingReason = 0, nil, "needs 2 devices; 1 is free"
-	ending := step(1, 120)
-	ending.Attempt.State, ending.Attempt.Cause = pb.AttemptState_ATTEMPT_STATE_ENDING, "rank 1: exit 3"
-	again := clitest.JobView("train-1", pb.JobState_JOB_STATE_PENDING, 2, 0)
-	again.Attempt, again.WaitingReason = ending.Attempt, "is being placed again"
-	done := step(2, 400)
-	done.Job.State, done.Job.StartedMs, done.Job.FinishedMs = pb.JobState_JOB_STATE_SUCCEEDED, 1000, 76_000
-	return []*pb.JobView{pending, pending, step(1, 0), step(1, 10), step(1, 120), ending, again, step(2, 0), step(2, 100), step(2, 300), done}
-}
-
 // TestJobStatusIsFormattedForPipeAndTerminal formats the same sequence of job views for a pipe and for a
 // terminal. The views arrive six seconds apart.
 func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
@@ -44,7 +21,7 @@ func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 		n := &jobStatusFormatter{tty: tty}
 		fmt.Fprintf(&b, "--- terminal: %v\n", tty)
 		now := clitest.FixedNow
-		for _, v := range jobLifecycleViews() {
+		for _, v := range clitest.JobLifecycleViews() {
 			for _, line := range n.Observe(v, now) {
 				fmt.Fprintln(&b, line)
 			}
@@ -103,7 +80,7 @@ func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
 	for _, tinted := range []clibase.Colorizer{false, true} {
 		for width := 20; width < 120; width++ {
 			n := &jobStatusFormatter{tty: true, colors: tinted}
-			for _, v := range jobLifecycleViews() {
+			for _, v := range clitest.JobLifecycleViews() {
 				n.Observe(v, clitest.FixedNow)
 				line := n.StatusLine(clitest.FixedNow, width)
 				for _, code := range []string{"\x1b[" + clibase.ColorGreen + "m", "\x1b[" + clibase.StyleFaint + "m", "\x1b[0m"} {

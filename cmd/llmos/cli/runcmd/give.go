@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -9,8 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// giveCommand returns the `llmos give` command.
-func giveCommand(a *clibase.App) *cobra.Command {
+// GiveCommand returns the `llmos give` command.
+func GiveCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "give JOB USER", Short: "Transfer ownership of a job to another user", Args: clibase.RequireArgCount(2, 2, "a job and a user name"),
 		Long: `Transfer ownership of a job, a service or a cron job to another user. The ownership change includes
 the jobs of an array, and the current and future runs of a cron job. Running jobs are not

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -27,9 +27,9 @@ finished. If --timeout expires, the exit code is 124.
 
 Use -o json to print the final state of each job.`
 
-// waitCommand returns the `llmos wait` command, which does for existing jobs what `run --wait` does
+// WaitCommand returns the `llmos wait` command, which does for existing jobs what `run --wait` does
 // for new jobs.
-func waitCommand(a *clibase.App) *cobra.Command {
+func WaitCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	var first bool

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"strings"
@@ -14,10 +14,10 @@ import (
 
 // This file holds the flags of a local project, and connects submit.Preparer to the CLI.
 
-// prepareProjectCommand returns the command with which the Python SDK sends its working directory with a
+// PrepareProjectCommand returns the command with which the Python SDK sends its working directory with a
 // function. The SDK submits the function itself, through the HTTP API.
-func prepareProjectCommand(a *clibase.App) *cobra.Command {
-	r := &runFlags{}
+func PrepareProjectCommand(a *clibase.App) *cobra.Command {
+	r := &RunFlags{}
 	var queue string
 	var gpus int32
 	cmd := &cobra.Command{Use: "prepare-project", Short: "Upload the working directory if necessary (used internally by the Python SDK)", Hidden: true,
@@ -27,21 +27,21 @@ func prepareProjectCommand(a *clibase.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			s, err := a.OpenSession(cmd.Context(), &r.conn)
+			s, err := a.OpenSession(cmd.Context(), &r.Conn)
 			if err != nil {
 				return err
 			}
 			defer s.SaveAndClose()
 			role := &pb.RoleSpec{Workdir: dir, Resources: &pb.Resources{Gpus: gpus}}
 			spec := &pb.JobSpec{Queue: queue, Priority: jobspec.DefaultPriority, Roles: []*pb.RoleSpec{role}}
-			p := jobsubmit.NewJobPreparer(a, s, &r.spec, r.conn.Timeout)
+			p := jobsubmit.NewJobPreparer(a, s, &r.Spec, r.Conn.Timeout)
 			if p.Cluster.InTask {
 				dir = p.PlaceFunction(cmd.Context(), role, dir)
 			} else {
 				spec.May = []string{jobspec.PermissionSubmit}
 			}
-			r.spec.Sources.NoEnvironment = true
-			r.spec.SetProject(role, jobspec.Project{Dir: dir}, dir)
+			r.Spec.Sources.NoEnvironment = true
+			r.Spec.SetProject(role, jobspec.Project{Dir: dir}, dir)
 			p.WaitForBuilds = true
 			if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 				return err
@@ -51,7 +51,7 @@ func prepareProjectCommand(a *clibase.App) *cobra.Command {
 			a.PrintData("%s\n", strings.ReplaceAll(string(raw), `"INPUT_USE_UNSPECIFIED"`, `"INPUT_USE_DATA"`))
 			return err
 		}}
-	r.conn.AddFlags(cmd)
+	r.Conn.AddFlags(cmd)
 	cmd.Flags().StringVar(&queue, "queue", "", "prepare the project for jobs in `QUEUE`")
 	cmd.Flags().Int32Var(&gpus, "gpus", 0, "prepare the project for tasks with `N` GPUs")
 	return cmd

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -25,8 +25,8 @@ type updateFlags struct {
 	hold, release, requeue, first, dryRun bool
 }
 
-// updateCommand returns the `llmos update` command.
-func updateCommand(a *clibase.App) *cobra.Command {
+// UpdateCommand returns the `llmos update` command.
+func UpdateCommand(a *clibase.App) *cobra.Command {
 	t := &updateFlags{}
 	cmd := &cobra.Command{Use: "update JOB...", Short: "Change the priority, queue or limits of submitted jobs", Args: clibase.RequireArgCount(1, -1, "one or more jobs"),
 		Long: `Change the scheduling settings of submitted jobs. The jobs keep their queue position and their

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -29,7 +29,7 @@ type removeFlags struct {
 	yes       bool
 }
 
-func removeCommand(a *clibase.App) *cobra.Command {
+func RemoveCommand(a *clibase.App) *cobra.Command {
 	o := &removeFlags{}
 	cmd := &cobra.Command{
 		Use:   "rm JOB...",

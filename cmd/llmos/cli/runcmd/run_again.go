@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -22,7 +22,7 @@ import (
 )
 
 // earlierJob returns the flag that names a job to resubmit, and the flag's value.
-func (r *runFlags) earlierJob() (flag, job string) {
+func (r *RunFlags) earlierJob() (flag, job string) {
 	if r.continued != "" {
 		return "--continue", r.continued
 	}
@@ -31,11 +31,11 @@ func (r *runFlags) earlierJob() (flag, job string) {
 
 // resubmitJob implements `llmos run --again` and `llmos run --continue`. It submits the spec of an
 // earlier job, modified by the flags.
-func resubmitJob(a *clibase.App, cmd *cobra.Command, r *runFlags) error {
+func resubmitJob(a *clibase.App, cmd *cobra.Command, r *RunFlags) error {
 	if err := r.rejectFlagsForRerun(cmd); err != nil {
 		return err
 	}
-	s, err := a.OpenSession(cmd.Context(), &r.conn)
+	s, err := a.OpenSession(cmd.Context(), &r.Conn)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func resubmitJob(a *clibase.App, cmd *cobra.Command, r *runFlags) error {
 		return err
 	}
 	b := &jobsubmit.Submission{Specs: []*pb.JobSpec{spec}}
-	if r.requestID != "" {
+	if r.RequestID != "" {
 		b.Digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec), submit.UnknownFilesDigest()}}
 	}
 	if err := r.validateWaitFlags(b); err != nil {
@@ -55,7 +55,7 @@ func resubmitJob(a *clibase.App, cmd *cobra.Command, r *runFlags) error {
 }
 
 // rejectFlagsForRerun returns an error for a flag that cannot change an earlier job.
-func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
+func (r *RunFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 	flag, _ := r.earlierJob()
 	if err := cmdutil.RejectFlags(cmd.Flags(), "with "+flag+", which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (r *runFlags) rejectFlagsForRerun(cmd *cobra.Command) error {
 }
 
 // specForRerun returns the spec of the earlier job, modified by the flags, and that job's ID.
-func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *runFlags) (*pb.JobSpec, string, error) {
+func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *RunFlags) (*pb.JobSpec, string, error) {
 	id, err := resolveRerunJob(cmd.Context(), s, r)
 	if err == nil && r.continued != "" {
 		err = waitUntilFilesAreStored(cmd.Context(), a, s, r, id)
@@ -81,7 +81,7 @@ func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *run
 	if err != nil {
 		return nil, "", s.DiagnoseError(err)
 	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.Timeout)
+	ctx, cancel := context.WithTimeout(cmd.Context(), r.Conn.Timeout)
 	defer cancel()
 	options := submit.RerunOptions{Now: a.Now(), ReplacesIndices: cmd.Flags().Changed("array")}
 	spec, err := submit.BuildRerunSpec(ctx, s, id, options)
@@ -104,7 +104,7 @@ func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *run
 			return nil, "", s.DiagnoseError(err)
 		}
 	}
-	if err := applyFlagsToRerunSpec(a, cmd.Flags(), &r.spec, spec); err != nil {
+	if err := ApplyFlagsToRerunSpec(a, cmd.Flags(), &r.Spec, spec); err != nil {
 		return nil, "", err
 	}
 	if err := linkRerunOutputs(ctx, s, id, cmd.Flags().Lookup("array").Value.String(), spec); err != nil {
@@ -124,7 +124,7 @@ func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *run
 
 // digestRerun identifies a request to rerun the job with the given ID. The spec of the rerun cannot do
 // that, because the spec also depends on the time and on the state of other jobs.
-func digestRerun(flags *pflag.FlagSet, r *runFlags, id string, spec *pb.JobSpec) []byte {
+func digestRerun(flags *pflag.FlagSet, r *RunFlags, id string, spec *pb.JobSpec) []byte {
 	mode, _ := r.earlierJob()
 	text := fmt.Appendf(nil, "%s %q\n", mode, id)
 	for _, name := range jobsubmit.SpecFlagNames() {
@@ -142,13 +142,13 @@ func digestRerun(flags *pflag.FlagSet, r *runFlags, id string, spec *pb.JobSpec)
 // resolveRerunJob returns the ID of the job to resubmit. A retry selects the same job as the first try.
 // A job that another user wrote must be selected by its ID, because any user can submit a newer job
 // with the same name.
-func resolveRerunJob(ctx context.Context, s *clibase.Session, r *runFlags) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
+func resolveRerunJob(ctx context.Context, s *clibase.Session, r *RunFlags) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)
 	defer cancel()
 	_, idOrName := r.earlierJob()
 	req := &pb.GetJobRequest{JobId: idOrName}
-	if r.requestID != "" {
-		req.BeforeRequestId = submit.JobRequestID(r.requestID, 0, s.TaskSocket != "")
+	if r.RequestID != "" {
+		req.BeforeRequestId = submit.JobRequestID(r.RequestID, 0, s.TaskSocket != "")
 	}
 	view, err := s.GetJob(ctx, req, client.DiscardNotices())
 	job := view.GetJob()
@@ -163,8 +163,8 @@ func resolveRerunJob(ctx context.Context, s *clibase.Session, r *runFlags) (stri
 	return job.GetId(), err
 }
 
-// applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
-func applyFlagsToRerunSpec(a *clibase.App, set jobsubmit.ChangedFlags, flags *jobsubmit.SpecFlags, spec *pb.JobSpec) error {
+// ApplyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
+func ApplyFlagsToRerunSpec(a *clibase.App, set jobsubmit.ChangedFlags, flags *jobsubmit.SpecFlags, spec *pb.JobSpec) error {
 	roles, err := flags.SelectRoles(set, spec, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"cmp"
@@ -18,14 +18,14 @@ import (
 
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
-func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *jobsubmit.Submission) error {
+func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, b *jobsubmit.Submission) error {
 	if slices.ContainsFunc(b.Specs, jobview.IsSweep) {
 		if err := checkServerSupportsSweeps(ctx, s, r); err != nil {
 			return err
 		}
 	}
-	r.requestID = cmp.Or(r.requestID, clibase.NewRequestID())
-	jobs := &submit.Batcher{Specs: b.Specs, Dependencies: b.Dependencies, RequestID: r.requestID, InTask: s.TaskSocket != "", Digests: b.Digests}
+	r.RequestID = cmp.Or(r.RequestID, clibase.NewRequestID())
+	jobs := &submit.Batcher{Specs: b.Specs, Dependencies: b.Dependencies, RequestID: r.RequestID, InTask: s.TaskSocket != "", Digests: b.Digests}
 	var ids []string // "" for a rejected job
 	defer func() { stopIfInterrupted(ctx, a, s, ids) }()
 	submitCtx := ctx
@@ -36,7 +36,7 @@ func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFl
 		if ctx.Err() != nil && a.StopsOnInterrupt {
 			return clibase.ExitStatus(clibase.ExitInterrupted)
 		}
-		within, cancel := context.WithTimeout(submitCtx, r.conn.Timeout)
+		within, cancel := context.WithTimeout(submitCtx, r.Conn.Timeout)
 		answers, failedIndex, err := jobs.SubmitNextBatch(within, s, ids)
 		cancel()
 		for _, answer := range answers {
@@ -61,7 +61,7 @@ func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFl
 
 // printSubmitResult prints the ID and warnings of a submitted job. After the last job it also
 // suggests follow-up commands.
-func printSubmitResult(a *clibase.App, r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse, last bool) error {
+func printSubmitResult(a *clibase.App, r *RunFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse, last bool) error {
 	if r.output.JSON {
 		if resp.RepeatedRequest { // callers such as the Python SDK read only the job ID
 			a.PrintWarnings(resp.Warnings)
@@ -92,7 +92,7 @@ func printSubmitResult(a *clibase.App, r *runFlags, spec *pb.JobSpec, resp *pb.S
 }
 
 // waitForSubmittedJobs waits for all jobs to finish and returns the first nonzero exit status.
-func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, b *jobsubmit.Submission, ids []string) error {
+func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, b *jobsubmit.Submission, ids []string) error {
 	if r.follow || r.output.JSON {
 		a.FollowOutput(ctx, r.follow)
 	}
@@ -128,8 +128,8 @@ func appendSubmittedIDsToError(err error, ids []string) error {
 
 // checkServerSupportsSweeps returns an error if a server of an earlier release answers. That server
 // would run a sweep as an array without parameters. It also lacks ListRuns, which is a conflict.
-func checkServerSupportsSweeps(ctx context.Context, s *clibase.Session, r *runFlags) error {
-	ctx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
+func checkServerSupportsSweeps(ctx context.Context, s *clibase.Session, r *RunFlags) error {
+	ctx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)
 	defer cancel()
 	if _, err := s.ListRuns(ctx, &pb.ListRunsRequest{}); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
 		return err

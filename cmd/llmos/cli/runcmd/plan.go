@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"cmp"
@@ -20,7 +20,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func planCommand(a *clibase.App) *cobra.Command {
+func PlanCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	var spec jobsubmit.SpecFlags
@@ -57,7 +57,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 				if err != nil {
 					return b.AddErrorLocation(err, 0)
 				}
-				return a.PrintResult(&f, resp, func() { showPlan(a, b.Specs[0], resp, p.Notes...) })
+				return a.PrintResult(&f, resp, func() { ShowPlan(a, b.Specs[0], resp, p.Notes...) })
 			})
 		},
 	}
@@ -70,7 +70,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 	return cmd
 }
 
-func showPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
+func ShowPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
 	t := a.StdoutColorizer()
 	name := t.Colorize(clibase.StyleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
 	if which := indices.Of(spec.GetArray()); spec.GetArray().GetIndices() != "" {

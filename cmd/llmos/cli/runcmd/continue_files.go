@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -14,17 +14,17 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-func isInteractiveSpec(spec *pb.JobSpec) bool {
+func IsInteractiveSpec(spec *pb.JobSpec) bool {
 	return taskconventions.IsInteractive(spec.Roles[0].Command, spec.Roles[0].Ports)
 }
 
 // waitUntilFilesAreStored waits for the job with the given ID, if it is a shell or notebook that is stopping.
-func waitUntilFilesAreStored(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, id string) error {
-	callCtx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
+func waitUntilFilesAreStored(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, id string) error {
+	callCtx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)
 	defer cancel()
 	view, err := s.GetJob(callCtx, &pb.GetJobRequest{JobId: id}, client.DiscardNotices())
 	job := view.GetJob()
-	if job.GetState() != pb.JobState_JOB_STATE_STOPPING || !isInteractiveSpec(job.Spec) {
+	if job.GetState() != pb.JobState_JOB_STATE_STOPPING || !IsInteractiveSpec(job.Spec) {
 		return err
 	}
 	a.Eprintf("waiting for %s to stop and store its files\n", job.Id)
@@ -34,7 +34,7 @@ func waitUntilFilesAreStored(ctx context.Context, a *clibase.App, s *clibase.Ses
 // continueFrom makes spec start where the job with the given ID ended. A shell or notebook gets the
 // job's files, and a job with checkpoints resumes from them.
 func continueFrom(ctx context.Context, a *clibase.App, s *clibase.Session, id string, spec *pb.JobSpec) error {
-	if !isInteractiveSpec(spec) {
+	if !IsInteractiveSpec(spec) {
 		return submit.ContinueFrom(ctx, s, id, spec)
 	}
 	if spec.Checkpoint != nil {
@@ -43,7 +43,7 @@ func continueFrom(ctx context.Context, a *clibase.App, s *clibase.Session, id st
 		}
 	}
 	role := spec.Roles[0]
-	if role.Workdir != "" || homeVolumeOf(spec) != nil {
+	if role.Workdir != "" || HomeVolumeOf(spec) != nil {
 		return nil // the files are still in the shared directory or the volume
 	}
 	files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: id, StoredOnly: true})
@@ -64,11 +64,11 @@ func removeWrittenFilesInput(role *pb.RoleSpec) {
 	role.Inputs = slices.DeleteFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Path == taskconventions.WrittenFilesInput })
 }
 
-// prepareInteractiveJob returns the spec that `llmos shell` or `llmos notebook` submits: fresh with
+// PrepareInteractiveJob returns the spec that `llmos shell` or `llmos notebook` submits: fresh with
 // its code uploaded, or with --continue the earlier job with the program of fresh.
-func prepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *runFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
+func PrepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *RunFlags, fresh *pb.JobSpec) (*pb.JobSpec, error) {
 	if r.continued == "" {
-		p := jobsubmit.NewJobPreparer(a, s, &r.spec, r.conn.Timeout)
+		p := jobsubmit.NewJobPreparer(a, s, &r.Spec, r.Conn.Timeout)
 		p.WaitForBuilds = true
 		return fresh, p.PrepareJobs(cmd.Context(), fresh)
 	}
@@ -79,7 +79,7 @@ func prepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Sessio
 	if err != nil {
 		return nil, err
 	}
-	if !isInteractiveSpec(spec) {
+	if !IsInteractiveSpec(spec) {
 		return nil, clibase.InvalidInputf("job %s is not a shell or a notebook", r.continued).Hint("to resume the job from its checkpoint, run: llmos run --continue %s", r.continued)
 	}
 	role, program := spec.Roles[0], fresh.Roles[0]
@@ -90,12 +90,12 @@ func prepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Sessio
 	return spec, nil
 }
 
-func (r *runFlags) addContinueFlag(cmd *cobra.Command) {
+func (r *RunFlags) AddContinueFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&r.continued, "continue", "", "start with the settings and the files of the stopped shell or notebook `JOB`")
 }
 
-// homeVolumeOf returns the volume that is the home directory of a job, or nil.
-func homeVolumeOf(spec *pb.JobSpec) *pb.VolumeMount {
+// HomeVolumeOf returns the volume that is the home directory of a job, or nil.
+func HomeVolumeOf(spec *pb.JobSpec) *pb.VolumeMount {
 	if volumes := spec.Roles[0].Volumes; len(volumes) > 0 && volumes[0].Project != "" {
 		return volumes[0]
 	}

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"cmp"
@@ -12,16 +12,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// runFlags holds the flags of `llmos run`.
-type runFlags struct {
-	conn      clibase.ConnectionFlags
+// RunFlags holds the flags of `llmos run`.
+type RunFlags struct {
+	Conn      clibase.ConnectionFlags
 	output    clibase.OutputFormat
 	wait      bool
 	follow    bool
-	requestID string
+	RequestID string
 	continued string // the value of --continue
 	again     string
-	spec      jobsubmit.SpecFlags
+	Spec      jobsubmit.SpecFlags
 }
 
 const runLong = `Submit a job from a YAML job file, or from a command that follows "--". If you pass several job
@@ -71,8 +71,8 @@ If the nodes do not share your working directory, llmos uploads the directory, e
 .gitignore and .llmosignore. llmos then installs the dependencies from uv.lock, pyproject.toml or
 requirements.txt. To download the files that the job wrote, use "llmos pull".`
 
-func runCommand(a *clibase.App) *cobra.Command {
-	r := &runFlags{}
+func RunCommand(a *clibase.App) *cobra.Command {
+	r := &RunFlags{}
 	cmd := &cobra.Command{
 		Use: "run (FILE... | --again JOB | --continue JOB | -- COMMAND [ARGUMENT...])", Short: "Submit a job", Long: runLong,
 		Example: "  llmos run train.yaml\n" +
@@ -101,7 +101,7 @@ func runCommand(a *clibase.App) *cobra.Command {
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return runJobs(a, cmd, r, args) },
 	}
-	r.conn.AddFlags(cmd)
+	r.Conn.AddFlags(cmd)
 	r.output.AddFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
@@ -111,32 +111,32 @@ func runCommand(a *clibase.App) *cobra.Command {
 	flags.BoolVar(&a.StopsOnInterrupt, "stop-on-interrupt", false, "with --wait or --follow, stop the job if this command receives SIGINT or SIGTERM")
 	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")
 	flags.StringVar(&r.continued, "continue", "", "resubmit an earlier `JOB`, and start from that job's latest checkpoint")
-	flags.StringVar(&r.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
-	r.spec.AddFlags(flags)
+	flags.StringVar(&r.RequestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
+	r.Spec.AddFlags(flags)
 	return cmd
 }
 
-func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) error {
+func runJobs(a *clibase.App, cmd *cobra.Command, r *RunFlags, args []string) error {
 	if a.StopsOnInterrupt && !r.wait && !r.follow {
 		return clibase.InvalidInputf("--stop-on-interrupt needs --wait or --follow").Hint("add one of those flags")
 	}
 	if _, job := r.earlierJob(); job != "" {
 		return resubmitJob(a, cmd, r)
 	}
-	b, err := jobsubmit.LoadSubmission(a, cmd, &r.spec, args)
+	b, err := jobsubmit.LoadSubmission(a, cmd, &r.Spec, args)
 	if err != nil {
 		return err
 	}
 	if err := r.validateWaitFlags(b); err != nil {
 		return err
 	}
-	s, err := a.OpenSession(cmd.Context(), &r.conn)
+	s, err := a.OpenSession(cmd.Context(), &r.Conn)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	p := jobsubmit.NewJobPreparer(a, s, &r.spec, r.conn.Timeout)
-	p.HasRequestID = r.requestID != ""
+	p := jobsubmit.NewJobPreparer(a, s, &r.Spec, r.Conn.Timeout)
+	p.HasRequestID = r.RequestID != ""
 	p.WaitsForJobs = r.wait || r.follow
 	p.LocateError = b.AddErrorLocation
 	if err := p.PrepareJobs(cmd.Context(), b.Specs...); err != nil {
@@ -147,8 +147,8 @@ func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) err
 		jobsubmit.ClearPrivateWorkdirs(a.Getenv("HOME"), b.Specs)
 	}
 	if s.TaskSocket != "" && !r.follow && !a.StopsOnInterrupt {
-		code, err := jobsubmit.SubmitViaTaskSocket(cmd.Context(), s.TaskSocket, jobsubmit.TaskSubmitRequest{Specs: b.Specs, Needs: b.Dependencies, RequestID: cmp.Or(r.requestID, clibase.NewRequestID()),
-			Digests: b.Digests, Wait: r.wait, JSON: r.output.JSON, Timeout: r.conn.Timeout, Out: a.Out, Warn: a.PrintWarnings})
+		code, err := jobsubmit.SubmitViaTaskSocket(cmd.Context(), s.TaskSocket, jobsubmit.TaskSubmitRequest{Specs: b.Specs, Needs: b.Dependencies, RequestID: cmp.Or(r.RequestID, clibase.NewRequestID()),
+			Digests: b.Digests, Wait: r.wait, JSON: r.output.JSON, Timeout: r.Conn.Timeout, Out: a.Out, Warn: a.PrintWarnings})
 		return cmp.Or(err, error(clibase.ExitStatus(code)))
 	}
 	return submitAll(cmd.Context(), a, s, r, b)
@@ -156,7 +156,7 @@ func runJobs(a *clibase.App, cmd *cobra.Command, r *runFlags, args []string) err
 
 // validateWaitFlags rejects --wait and --follow for jobs that never finish, and --follow for more
 // than one job.
-func (r *runFlags) validateWaitFlags(b *jobsubmit.Submission) error {
+func (r *RunFlags) validateWaitFlags(b *jobsubmit.Submission) error {
 	if !r.wait && !r.follow {
 		return nil
 	}
@@ -174,8 +174,8 @@ func (r *runFlags) validateWaitFlags(b *jobsubmit.Submission) error {
 	return nil
 }
 
-func submitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.conn.Timeout)
+func SubmitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: requestID, Spec: spec})
 	a.PrintWarnings(resp.GetWarnings())
@@ -183,13 +183,13 @@ func submitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *runFl
 }
 
 // explainSubmitError adds a hint and a cluster diagnosis to an error from submitting spec.
-func (r *runFlags) explainSubmitError(s *clibase.Session, spec *pb.JobSpec, err error) error {
+func (r *RunFlags) explainSubmitError(s *clibase.Session, spec *pb.JobSpec, err error) error {
 	if err == nil {
 		return nil
 	}
 	f := fault.From(err)
 	if k := f.Fault.Kind; k == pb.ErrorKind_ERROR_KIND_UNKNOWN || k == pb.ErrorKind_ERROR_KIND_TIMEOUT {
-		f.Hint("the job may have been submitted; to retry without creating a duplicate, repeat the command with --request-id %s", r.requestID)
+		f.Hint("the job may have been submitted; to retry without creating a duplicate, repeat the command with --request-id %s", r.RequestID)
 	}
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && spec.Kind == pb.JobKind_JOB_KIND_SERVICE {
 		f.Hint("to update the running service with the same file, run: llmos serve FILE")

@@ -1,4 +1,4 @@
-package cli
+package runcmd
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 // This file implements `llmos signal`, which sends a signal to a running job, for example to
 // trigger a checkpoint. The agents select the processes that receive the signal.
 
-// signalCommand returns the `llmos signal` command.
-func signalCommand(a *clibase.App) *cobra.Command {
+// SignalCommand returns the `llmos signal` command.
+func SignalCommand(a *clibase.App) *cobra.Command {
 	req, name := &pb.SignalJobRequest{}, ""
 	cmd := &cobra.Command{Use: "signal JOB[.RANK] SIGNAL", Short: "Send a signal to a running job", Args: clibase.RequireArgCount(1, 2, "a job and a signal"),
 		Long: `Send a Unix signal to a running job, for example to trigger a checkpoint. JOB signals all ranks, and
