@@ -13,6 +13,7 @@ import (
 	"llmos/cmd/llmos/cli/logscmd"
 	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/cli/servecmd"
+	"llmos/cmd/llmos/cli/shellcmd"
 	"llmos/cmd/llmos/daemon/daemonconfig"
 	pb "llmos/proto/llmos/v1"
 )
@@ -40,8 +41,8 @@ func commandsByGroup() map[string][]commandFactory {
 	return map[string][]commandFactory{
 		"run": {
 			{"run", runcmd.RunCommand}, {"plan", runcmd.PlanCommand}, {"stop", runcmd.StopCommand}, {"rm", runcmd.RemoveCommand}, {"update", runcmd.UpdateCommand},
-			{"wait", runcmd.WaitCommand}, {"signal", runcmd.SignalCommand}, {"give", runcmd.GiveCommand}, {"shell", shellCommand},
-			{"workspace", workspaceCommand}, {"notebook", notebookCommand},
+			{"wait", runcmd.WaitCommand}, {"signal", runcmd.SignalCommand}, {"give", runcmd.GiveCommand}, {"shell", shellcmd.ShellCommand},
+			{"workspace", shellcmd.WorkspaceCommand}, {"notebook", shellcmd.NotebookCommand},
 			{"exec", execcmd.ExecCommand}, {"attach", execcmd.AttachCommand}, {"forward", execcmd.ForwardCommand},
 			{"ssh-config", execcmd.SSHConfigCommand}, {"ssh-proxy", execcmd.SSHProxyCommand}, {"sftp-server", execcmd.SFTPServerCommand},
 			{"build-env", buildEnvCommand}, {"prepare-project", runcmd.PrepareProjectCommand},

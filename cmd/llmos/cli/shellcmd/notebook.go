@@ -1,4 +1,4 @@
-package cli
+package shellcmd
 
 import (
 	"context"
@@ -61,8 +61,8 @@ type notebookSession struct {
 	idleTimeout time.Duration
 }
 
-// notebookCommand returns the `llmos notebook` command.
-func notebookCommand(a *clibase.App) *cobra.Command {
+// NotebookCommand returns the `llmos notebook` command.
+func NotebookCommand(a *clibase.App) *cobra.Command {
 	v := &notebookSession{a: a}
 	cmd := &cobra.Command{Use: "notebook [JOB]", Short: "Start JupyterLab on a cluster node", Long: notebookLong,
 		Example: "  llmos notebook --gpus 1 --memory 32Gi\n  llmos notebook notebook-1",

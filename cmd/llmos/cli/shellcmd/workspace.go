@@ -1,4 +1,4 @@
-package cli
+package shellcmd
 
 import (
 	"cmp"
@@ -35,7 +35,7 @@ type workspaceFlags struct {
 // flagsWithoutUseInWorkspace lists the job flags that the workspace's name and volume replace.
 var flagsWithoutUseInWorkspace = []string{"name", "workdir", "code", "save", "tasks", "no-environment"}
 
-func workspaceCommand(a *clibase.App) *cobra.Command {
+func WorkspaceCommand(a *clibase.App) *cobra.Command {
 	f := &workspaceFlags{}
 	cmd := &cobra.Command{
 		Use: "workspace NAME [-- COMMAND [ARGUMENT...]]", Short: "Open a shell whose files and packages outlive the job",

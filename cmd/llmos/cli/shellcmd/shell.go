@@ -1,4 +1,4 @@
-package cli
+package shellcmd
 
 import (
 	"context"
@@ -27,7 +27,7 @@ type shellFlags struct {
 	keep bool
 }
 
-func shellCommand(a *clibase.App) *cobra.Command {
+func ShellCommand(a *clibase.App) *cobra.Command {
 	f := &shellFlags{}
 	cmd := &cobra.Command{
 		Use: "shell [-- COMMAND [ARGUMENT...]]", Short: "Start an interactive shell on a cluster node",

@@ -1,0 +1,2 @@
+// Package shellcmd implements the commands that start an interactive job: shell, workspace and notebook.
+package shellcmd
