@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/cli/accesscmd"
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/cli/execcmd"
@@ -65,16 +66,16 @@ func commandsByGroup() map[string][]commandFactory {
 			{"status", statusCommand}, {"nodes", nodesCommand}, {"devices", devicesCommand}, {"links", linksCommand},
 			{"drain", drainCommand}, {"maintain", maintainCommand}, {"repair", repairCommand}, {"test", testCommand}, {"mig", migCommand},
 			{"xid", xidCommand}, {"queue", queueCommand}, {"pool", poolCommand}, {"reserve", reserveCommand}, {"config", configCommand},
-			{"simulate", simulateCommand}, {"user", userCommand}, {"access", accessCommand}, {"token", tokenCommand},
-			{"keys", keysCommand}, {"audit", auditCommand}, {"upgrade", upgradeCommand}, {"backup", backupCommand},
-			{"resume", resumeCommand}, {"security", securityCommand}, {"setup", setupCommand},
+			{"simulate", simulateCommand}, {"user", accesscmd.UserCommand}, {"access", accesscmd.AccessCommand}, {"token", accesscmd.TokenCommand},
+			{"keys", accesscmd.KeysCommand}, {"audit", accesscmd.AuditCommand}, {"upgrade", upgradeCommand}, {"backup", backupCommand},
+			{"resume", resumeCommand}, {"security", accesscmd.SecurityCommand}, {"setup", setupCommand},
 		},
 		"daemons": {
 			{"dev", devCommand}, {"server", serverCommand}, {"agent", agentCommand}, {"gateway", gatewayCommand},
 			{"service", serviceCommand}, {"slurm", slurmCommand}, {"debug", debugCommand},
 		},
 		"": {
-			{"login", loginCommand}, {"logout", logoutCommand}, {"context", contextCommand}, {"whoami", whoamiCommand}, {"version", versionCommand},
+			{"login", accesscmd.LoginCommand}, {"logout", accesscmd.LogoutCommand}, {"context", accesscmd.ContextCommand}, {"whoami", accesscmd.WhoamiCommand}, {"version", versionCommand},
 		},
 	}
 }

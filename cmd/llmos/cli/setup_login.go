@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/cmd/llmos/cli/accesscmd"
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/setup"
@@ -43,8 +44,8 @@ func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c set
 			return len(direct) > 0, err
 		}
 	}
-	flow := &loginFlow{a: a, contexts: contexts}
-	replace, err := flow.checkExistingCredentials(c.Status.ClusterId, false)
+	flow := &accesscmd.LoginFlow{A: a, Contexts: contexts}
+	replace, err := flow.CheckExistingCredentials(c.Status.ClusterId, false)
 	if err != nil {
 		return false, err
 	}
@@ -56,7 +57,7 @@ func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c set
 	if err != nil {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	ctx, cancel := context.WithTimeout(ctx, accesscmd.LoginTimeout)
 	defer cancel()
 	addrs := slices.Clone(direct)
 	for _, s := range c.Status.Servers {
@@ -66,16 +67,16 @@ func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c set
 		}
 		addrs = append(addrs, local)
 	}
-	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: newUserID()})
+	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: accesscmd.NewUserID()})
 	if err != nil {
 		return false, fault.From(fmt.Errorf("cannot log in: %w", err)).Hint("allow this machine to reach port 7300 of the servers, or allow TCP forwarding in sshd; then run the same command again")
 	}
 	if len(direct) == 0 {
-		flow.name = contexts.UnusedName(c.Status.Name, flow.dir) // saveCredentials would request the name
+		flow.Name = contexts.UnusedName(c.Status.Name, flow.Dir) // SaveCredentials would request the name
 	}
 	file := &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: joined.ServerAddrs}
 	addServerAddrs(file, direct, c.Status)
-	if err := flow.saveCredentials(ctx, replace, file, joined.Credentials); err != nil {
+	if err := flow.SaveCredentials(ctx, replace, file, joined.Credentials); err != nil {
 		return false, err
 	}
 	a.Printf("logged in to cluster %s\n", joined.ClusterID)

@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -23,8 +23,8 @@ The cluster has three internal keys:
 
 To manage API keys for clients of the model gateway, see "llmos key".`
 
-// keysCommand returns the `llmos keys` command.
-func keysCommand(a *clibase.App) *cobra.Command {
+// KeysCommand returns the `llmos keys` command.
+func KeysCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA, gossip and content keys", Long: keysLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos keys\n  llmos keys rotate gossip --dry-run"}
 	var c clibase.ConnectionFlags

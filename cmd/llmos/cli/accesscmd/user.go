@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -16,8 +16,8 @@ import (
 	"llmos/server/auth"
 )
 
-// userCommand returns the `llmos user` command.
-func userCommand(a *clibase.App) *cobra.Command {
+// UserCommand returns the `llmos user` command.
+func UserCommand(a *clibase.App) *cobra.Command {
 	return clibase.NewParentCommand("user", "Manage users and their roles", userListCommand(a), userRoleCommand(a), userAccountCommand(a), userRevokeCommand(a), userAddCommand(a))
 }
 

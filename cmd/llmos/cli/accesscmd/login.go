@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 
 const (
 	userIDRandomBytes = 6
-	loginTimeout      = 30 * time.Second
+	LoginTimeout      = 30 * time.Second
 )
 
 const loginLong = `Log in to a cluster and save your credentials on this machine.
@@ -35,15 +35,15 @@ The command saves the login as a context that is named after the cluster, and se
 Your logins to other clusters stay available; see "llmos context". To choose the name, or to keep
 two logins to one cluster, use --context.`
 
-// loginCommand returns the `llmos login` command.
-func loginCommand(a *clibase.App) *cobra.Command {
+// LoginCommand returns the `llmos login` command.
+func LoginCommand(a *clibase.App) *cobra.Command {
 	var dir string
-	e := &loginFlow{a: a}
+	e := &LoginFlow{A: a}
 	cmd := &cobra.Command{
 		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: clibase.RequireArgCount(0, 1, "at most one address or token"), Long: loginLong,
 		Example: "  llmos login 10.0.0.1:7300#FINGERPRINT\n  llmos login TOKEN --server 10.0.0.1:7300\n  llmos login",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if e.contexts, err = a.ListContexts(dir); err != nil {
+			if e.Contexts, err = a.ListContexts(dir); err != nil {
 				return err
 			}
 			if len(args) == 0 {
@@ -56,7 +56,7 @@ func loginCommand(a *clibase.App) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&dir, "client-dir", "", "save your credentials in `DIR` (default: "+credentials.DefaultClientDirHelp+")")
-	cmd.Flags().StringVar(&e.name, "context", "", "save the login as the context `NAME` (default: the cluster's name)")
+	cmd.Flags().StringVar(&e.Name, "context", "", "save the login as the context `NAME` (default: the cluster's name)")
 	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "log in through the server at `HOST:PORT`; required when you log in with a token")
 	cmd.Flags().BoolVar(&e.force, "force", false, "back up and replace the credentials of the current or named context, even if they belong to a different cluster")
 	clibase.BindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
@@ -65,17 +65,17 @@ func loginCommand(a *clibase.App) *cobra.Command {
 	return cmd
 }
 
-// loginFlow holds the state of one run of `llmos login`.
-type loginFlow struct {
-	a        *clibase.App
-	contexts *credentials.Contexts
-	name     string // of the context; empty until it is known
-	dir      string // of the context
+// LoginFlow holds the state of one run of `llmos login`.
+type LoginFlow struct {
+	A        *clibase.App
+	Contexts *credentials.Contexts
+	Name     string // of the context; empty until it is known
+	Dir      string // of the context
 	servers  []string
 	force    bool
 }
 
-func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
+func (f *LoginFlow) loginWithToken(ctx context.Context, text string) error {
 	if len(f.servers) == 0 {
 		return clibase.InvalidInputf("logging in with a token requires a server address").Hint("add --server, as in: llmos login TOKEN --server 10.0.0.1:7300")
 	}
@@ -83,37 +83,37 @@ func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	replace, err := f.checkExistingCredentials(token.ClusterID, false) // check before using up the token
+	replace, err := f.CheckExistingCredentials(token.ClusterID, false) // check before using up the token
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	ctx, cancel := context.WithTimeout(ctx, LoginTimeout)
 	defer cancel()
-	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: f.servers, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: newUserID()})
+	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: f.servers, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: NewUserID()})
 	if err != nil {
 		return err
 	}
-	if err := f.saveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
+	if err := f.SaveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
 		return err
 	}
-	f.a.Printf("logged in to cluster %s\n", joined.ClusterID)
-	f.a.Eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
+	f.A.Printf("logged in to cluster %s\n", joined.ClusterID)
+	f.A.Eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
 	return nil
 }
 
-func newUserID() string {
+func NewUserID() string {
 	b := make([]byte, userIDRandomBytes)
 	_, _ = rand.Read(b) // crypto/rand.Read never returns an error
 	return "u-" + hex.EncodeToString(b)
 }
 
 // loginToSavedCluster starts an SSO login to the cluster of the selected context.
-func (f *loginFlow) loginToSavedCluster(ctx context.Context) error {
-	saved, err := f.contexts.Find(f.name)
+func (f *LoginFlow) loginToSavedCluster(ctx context.Context) error {
+	saved, err := f.Contexts.Find(f.Name)
 	if err != nil {
 		return err
 	}
-	f.name = saved.Name
+	f.Name = saved.Name
 	file, creds, err := credentials.Load(saved.Dir)
 	if err != nil {
 		return err
@@ -123,7 +123,7 @@ func (f *loginFlow) loginToSavedCluster(ctx context.Context) error {
 	return f.loginWithOIDC(ctx, transport.ComputeCAPin(known[len(known)-1]))
 }
 
-func (f *loginFlow) loginWithPinnedAddress(ctx context.Context, addr, text string) error {
+func (f *LoginFlow) loginWithPinnedAddress(ctx context.Context, addr, text string) error {
 	pin, err := transport.ParsePin(text)
 	if err != nil {
 		return err

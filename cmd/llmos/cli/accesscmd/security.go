@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 // maxObjectsShown is the number of affected objects that the text output lists for one finding.
 const maxObjectsShown = 10
 
-func securityCommand(a *clibase.App) *cobra.Command {
+func SecurityCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "security", Short: "Check whether the cluster is safe for several teams", Args: clibase.RequireArgCount(0, 0, "the subcommand check"),
 		Example: "  llmos security check",

@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -107,8 +107,8 @@ func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) 
 	return &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_AGENT, TtlMs: ms, NodeQueues: f.nodeQueues(), Reusable: &pb.NodePresets{Labels: labels, Ephemeral: f.ephemeral}}, err
 }
 
-// tokenCommand returns the `llmos token` command.
-func tokenCommand(a *clibase.App) *cobra.Command {
+// TokenCommand returns the `llmos token` command.
+func TokenCommand(a *clibase.App) *cobra.Command {
 	return clibase.NewParentCommand("token", "Create, list and revoke tokens for servers, agents and users", tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a))
 }
 

@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 	"llmos/transport"
 )
 
-// contextCommand returns the `llmos context` command.
-func contextCommand(a *clibase.App) *cobra.Command {
+// ContextCommand returns the `llmos context` command.
+func ContextCommand(a *clibase.App) *cobra.Command {
 	cmd := clibase.NewParentCommand("context", "Switch between the clusters that you are logged in to",
 		contextListCommand(a), contextUseCommand(a), contextRenameCommand(a), contextRemoveCommand(a), contextSetServersCommand(a), contextQueueCommand(a))
 	cmd.Long = `A context is a named login to one cluster. "llmos login" adds a context for each cluster.

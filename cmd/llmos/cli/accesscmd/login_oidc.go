@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"cmp"
@@ -27,19 +27,19 @@ const (
 
 // loginWithOIDC authenticates the user with the cluster's identity provider and saves the issued
 // certificate. It uses the OAuth device flow, so the browser can be on any machine.
-func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error {
+func (f *LoginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error {
 	clusterID, err := f.discoverClusterID(ctx, pin)
 	if err != nil {
 		return err
 	}
-	replace, err := f.checkExistingCredentials(clusterID, true)
+	replace, err := f.CheckExistingCredentials(clusterID, true)
 	if err != nil {
 		return err
 	}
 	c := client.New(f.servers, func(addr string) (*grpc.ClientConn, error) { return pin.NewGRPCClient(addr, clusterID) })
 	defer c.Close()
 	cluster := pb.NewLoginServiceClient(c)
-	callCtx, cancel := context.WithTimeout(ctx, loginTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, LoginTimeout)
 	defer cancel()
 	settings, err := cluster.GetProvider(callCtx, &pb.GetProviderRequest{})
 	if err != nil {
@@ -57,7 +57,7 @@ func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	if err != nil {
 		return err
 	}
-	loginCtx, cancel := context.WithTimeout(ctx, loginTimeout)
+	loginCtx, cancel := context.WithTimeout(ctx, LoginTimeout)
 	defer cancel()
 	resp, err := cluster.Login(loginCtx, &pb.LoginRequest{IdToken: idToken, AccessToken: accessToken, CsrDer: csr})
 	if err != nil {
@@ -67,7 +67,7 @@ func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	if err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "invalid login response from the cluster: %w", err)
 	}
-	if err := f.saveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(f.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
+	if err := f.SaveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(f.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
 		return err
 	}
 	f.printLoginSummary(resp, creds)
@@ -75,7 +75,7 @@ func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 }
 
 // discoverClusterID returns the cluster ID from the first reachable server.
-func (f *loginFlow) discoverClusterID(ctx context.Context, pin transport.Pin) (clusterID string, err error) {
+func (f *LoginFlow) discoverClusterID(ctx context.Context, pin transport.Pin) (clusterID string, err error) {
 	for _, addr := range f.servers {
 		if clusterID, err = pin.DiscoverCluster(ctx, addr); err == nil {
 			return clusterID, nil
@@ -84,21 +84,21 @@ func (f *loginFlow) discoverClusterID(ctx context.Context, pin transport.Pin) (c
 	return "", err
 }
 
-func (f *loginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.Credentials) {
+func (f *LoginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.Credentials) {
 	var roles []string
 	for _, r := range resp.Roles {
 		roles = append(roles, auth.FormatGrant(r))
 	}
-	f.a.Printf("logged in as %s to cluster %s until %s; roles: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.a.Location).Format(time.DateTime),
+	f.A.Printf("logged in as %s to cluster %s until %s; roles: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.A.Location).Format(time.DateTime),
 		cmp.Or(strings.Join(roles, ", "), "none"))
 	if len(roles) == 0 {
-		f.a.Eprintf("ask an administrator to grant you a role with: llmos user role %s member --queue QUEUE\n", resp.Name)
+		f.A.Eprintf("ask an administrator to grant you a role with: llmos user role %s member --queue QUEUE\n", resp.Name)
 	}
 }
 
 // runDeviceAuthFlow prints a device code, waits for the user to enter the code on the provider's
 // page, and returns the ID token and the access token.
-func (f *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.IdentityProvider) (idToken, accessToken string, err error) {
+func (f *LoginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.IdentityProvider) (idToken, accessToken string, err error) {
 	found, err := oidc.Discover(ctx, settings)
 	if err != nil {
 		return "", "", err
@@ -114,9 +114,9 @@ func (f *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
-	f.a.Eprintf("open %s in any browser and enter this code:\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
+	f.A.Eprintf("open %s in any browser and enter this code:\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
 	if code.VerificationURIComplete != "" {
-		f.a.Eprintf("or open this link, which includes the code: %s\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
+		f.A.Eprintf("or open this link, which includes the code: %s\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
 	}
 	token, err := pollDeviceAccessToken(ctx, oauthConfig, code, verifier)
 	if err != nil {

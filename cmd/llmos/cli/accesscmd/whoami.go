@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func whoamiCommand(a *clibase.App) *cobra.Command {
+func WhoamiCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos whoami\n  llmos whoami -o json"}
 	var c clibase.ConnectionFlags

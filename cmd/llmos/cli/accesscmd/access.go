@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -14,8 +14,8 @@ import (
 	"llmos/server/auth"
 )
 
-// accessCommand returns the `llmos access` command.
-func accessCommand(a *clibase.App) *cobra.Command {
+// AccessCommand returns the `llmos access` command.
+func AccessCommand(a *clibase.App) *cobra.Command {
 	return clibase.NewParentCommand("access", "Manage the access policy (RBAC and SSO) as a file", accessApplyCommand(a), accessShowCommand(a), accessCloseCommand(a))
 }
 

@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"context"
@@ -10,8 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// logoutCommand returns the `llmos logout` command.
-func logoutCommand(a *clibase.App) *cobra.Command {
+// LogoutCommand returns the `llmos logout` command.
+func LogoutCommand(a *clibase.App) *cobra.Command {
 	var local bool
 	cmd := &cobra.Command{Use: "logout", Short: "Log out of a cluster", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Revoke the login that is stored on this machine, and delete its credentials. Your jobs keep running,

@@ -1,4 +1,4 @@
-package cli
+package accesscmd
 
 import (
 	"cmp"
@@ -41,8 +41,8 @@ With -o json, each entry is one line of JSON and includes the request parameters
 
 Only administrators can read the audit log.`
 
-// auditCommand returns the `llmos audit` command.
-func auditCommand(a *clibase.App) *cobra.Command {
+// AuditCommand returns the `llmos audit` command.
+func AuditCommand(a *clibase.App) *cobra.Command {
 	var req pb.ListAuditRequest
 	var since string
 	var raw bool
