@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/clustercmd"
 	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/cmd/llmos/cmdutil"
 	"llmos/cmd/llmos/daemon"
@@ -19,7 +20,7 @@ func serviceCommand(a *clibase.App) *cobra.Command { return daemons(a).Service()
 
 func serverCommand(a *clibase.App) *cobra.Command {
 	cmd := daemons(a).Server()
-	cmd.AddCommand(serverRemoveCommand(a), serverReplaceCommand(a))
+	cmd.AddCommand(clustercmd.ServerRemoveCommand(a), clustercmd.ServerReplaceCommand(a))
 	return cmd
 }
 

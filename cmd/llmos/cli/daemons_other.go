@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/clustercmd"
 )
 
 // This file replaces the commands that run or install a daemon or run on a node, which need Linux.
@@ -41,7 +42,7 @@ func buildEnvCommand(a *clibase.App) *cobra.Command {
 // serverCommand keeps the subcommands that only send requests to a cluster.
 func serverCommand(a *clibase.App) *cobra.Command {
 	cmd := linuxOnlyCommand("server", "Run a control plane server")
-	cmd.AddCommand(serverRemoveCommand(a), serverReplaceCommand(a))
+	cmd.AddCommand(clustercmd.ServerRemoveCommand(a), clustercmd.ServerReplaceCommand(a))
 	return cmd
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/cli/accesscmd"
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/clustercmd"
 	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/cmd/llmos/cli/execcmd"
 	"llmos/cmd/llmos/cli/inspectcmd"
@@ -63,16 +64,16 @@ func commandsByGroup() map[string][]commandFactory {
 			{"checkpoints", datacmd.CheckpointsCommand}, {"secret", datacmd.SecretCommand}, {"transfers", datacmd.TransfersCommand},
 		},
 		"admin": {
-			{"status", statusCommand}, {"nodes", nodesCommand}, {"devices", devicesCommand}, {"links", linksCommand},
-			{"drain", drainCommand}, {"maintain", maintainCommand}, {"repair", repairCommand}, {"test", testCommand}, {"mig", migCommand},
-			{"xid", xidCommand}, {"queue", queueCommand}, {"pool", poolCommand}, {"reserve", reserveCommand}, {"config", configCommand},
-			{"simulate", simulateCommand}, {"user", accesscmd.UserCommand}, {"access", accesscmd.AccessCommand}, {"token", accesscmd.TokenCommand},
-			{"keys", accesscmd.KeysCommand}, {"audit", accesscmd.AuditCommand}, {"upgrade", upgradeCommand}, {"backup", backupCommand},
-			{"resume", resumeCommand}, {"security", accesscmd.SecurityCommand}, {"setup", setupCommand},
+			{"status", clustercmd.StatusCommand}, {"nodes", clustercmd.NodesCommand}, {"devices", clustercmd.DevicesCommand}, {"links", clustercmd.LinksCommand},
+			{"drain", clustercmd.DrainCommand}, {"maintain", clustercmd.MaintainCommand}, {"repair", clustercmd.RepairCommand}, {"test", clustercmd.TestCommand}, {"mig", clustercmd.MIGCommand},
+			{"xid", clustercmd.XIDCommand}, {"queue", clustercmd.QueueCommand}, {"pool", clustercmd.PoolCommand}, {"reserve", clustercmd.ReserveCommand}, {"config", clustercmd.ConfigCommand},
+			{"simulate", clustercmd.SimulateCommand}, {"user", accesscmd.UserCommand}, {"access", accesscmd.AccessCommand}, {"token", accesscmd.TokenCommand},
+			{"keys", accesscmd.KeysCommand}, {"audit", accesscmd.AuditCommand}, {"upgrade", clustercmd.UpgradeCommand}, {"backup", clustercmd.BackupCommand},
+			{"resume", clustercmd.ResumeCommand}, {"security", accesscmd.SecurityCommand}, {"setup", clustercmd.SetupCommand},
 		},
 		"daemons": {
 			{"dev", devCommand}, {"server", serverCommand}, {"agent", agentCommand}, {"gateway", gatewayCommand},
-			{"service", serviceCommand}, {"slurm", slurmCommand}, {"debug", debugCommand},
+			{"service", serviceCommand}, {"slurm", slurmCommand}, {"debug", clustercmd.DebugCommand},
 		},
 		"": {
 			{"login", accesscmd.LoginCommand}, {"logout", accesscmd.LogoutCommand}, {"context", accesscmd.ContextCommand}, {"whoami", accesscmd.WhoamiCommand}, {"version", versionCommand},

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/clustercmd"
 	"llmos/cmd/llmos/cli/inspectcmd"
 	"llmos/cmd/llmos/cli/runcmd"
 	"llmos/proto/fault"
@@ -147,12 +148,14 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 		a.Printf("--- %s\n", name)
 		show()
 	}
-	part("queue ls", func() { a.PrintTable(queueTable(exampleQueues(), false)) })
-	part("queue ls --stale", func() { a.PrintTable(queueTable(exampleQueues(), true)) })
-	part("queue usage", func() { showQueueUsage(a, exampleUsageDays(), usagereport.Layout{By: []string{"queue", "user"}}) })
-	part("reserve ls", func() { showReservations(a, exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
+	part("queue ls", func() { a.PrintTable(clustercmd.QueueTable(exampleQueues(), false)) })
+	part("queue ls --stale", func() { a.PrintTable(clustercmd.QueueTable(exampleQueues(), true)) })
+	part("queue usage", func() {
+		clustercmd.ShowQueueUsage(a, exampleUsageDays(), usagereport.Layout{By: []string{"queue", "user"}})
+	})
+	part("reserve ls", func() { clustercmd.ShowReservations(a, exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
 	part("config get", func() {
-		showSchedulerSettings(a, &pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
+		clustercmd.ShowSchedulerSettings(a, &pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
 	})
 	part("plan", func() {
 		runcmd.ShowPlan(a, &pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")
@@ -167,7 +170,7 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	nodes.Nodes[0].Node.Drain = &pb.Drain{SinceMs: clitest.FixedNow.UnixMilli(), StopAtMs: clitest.FixedNow.Add(time.Hour).UnixMilli(), Reason: "new fan", User: "ann"}
 	nodes.Nodes[1].Node.Drain = &pb.Drain{SinceMs: clitest.FixedNow.Add(-48 * time.Hour).UnixMilli()}
 	nodes.Nodes[0].Node.Labels = map[string]string{"zone": "a", "rack": "r7"}
-	part("nodes", func() { showNodes(a, nodes, false) })
+	part("nodes", func() { clustercmd.ShowNodes(a, nodes, false) })
 	clitest.CheckGolden(t, "schedule.golden", out.String())
 }
 

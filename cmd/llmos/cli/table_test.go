@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/cmd/llmos/cli/clustercmd"
 	"llmos/cmd/llmos/cli/inspectcmd"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
@@ -20,12 +21,12 @@ func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	inspectcmd.ShowJobs(a, clitest.ExampleJobs(), names, true, false)
 	clitest.CheckGolden(t, "ps.golden", out.String())
 	out.Reset()
-	showNodes(a, clitest.ExampleNodes(), false)
+	clustercmd.ShowNodes(a, clitest.ExampleNodes(), false)
 	clitest.CheckGolden(t, "nodes.golden", out.String())
 	out.Reset()
-	showStatus(a, clitest.ExampleClusterStatus())
+	clustercmd.ShowStatus(a, clitest.ExampleClusterStatus())
 	a.Printf("\n")
-	showStatus(a, &pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
+	clustercmd.ShowStatus(a, &pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
 	clitest.CheckGolden(t, "status.golden", out.String())
 	out.Reset()
 	isPending := &pb.Explanation{JobId: "second-1", State: pb.JobState_JOB_STATE_PENDING, Reason: "needs 3 devices at once; the freest node has 1",
@@ -53,14 +54,14 @@ func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 		{DeviceId: "GPU-1", Percent: 97, MemoryUsedBytes: 61 << 30, Celsius: 64, Milliwatt: 688_700, EccCorrected: 3},
 		{DeviceId: "GPU-2", Percent: -1, MemoryUsedBytes: -1, Celsius: -1, Milliwatt: -1, EccCorrected: -1, EccUncorrected: -1}}}
 	nodes.Nodes[0].Allocations = []*pb.Allocation{{TaskId: "train-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}}}, {TaskId: "small-1.e1.r0", Devices: []*pb.DeviceGrant{{DeviceId: "GPU-1"}, {DeviceId: "GPU-2"}}}}
-	showDevices(a, nodes)
+	clustercmd.ShowDevices(a, nodes)
 	a.Printf("\n")
-	showNodes(a, nodes, false)
+	clustercmd.ShowNodes(a, nodes, false)
 	a.Printf("\n")
-	showXIDActions(a, &pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
+	clustercmd.ShowXIDActions(a, &pb.XIDActions{Unknown: "drain device", Xids: []*pb.XIDAction{{Code: 31, Action: "ignore", Meaning: "a page fault"}, {Code: 79, Action: "needs reset", Meaning: "fallen off", Changed: true}}}, true)
 	clitest.CheckGolden(t, "devices.golden", out.String())
 	out.Reset()
-	showDevices(a, &pb.ListNodesResponse{})
+	clustercmd.ShowDevices(a, &pb.ListNodesResponse{})
 	if out.Len() > 0 {
 		t.Errorf("showDevices() printed %q for a cluster without nodes, want nothing", out)
 	}
@@ -100,7 +101,7 @@ func TestEmptyListsSuggestNextCommand(t *testing.T) {
 	a, out, errOut := clitest.NewTestApp()
 	inspectcmd.ShowJobs(a, &pb.ListJobsResponse{}, nil, false, false)
 	inspectcmd.ShowJobs(a, &pb.ListJobsResponse{}, nil, true, false)
-	showNodes(a, &pb.ListNodesResponse{}, false)
+	clustercmd.ShowNodes(a, &pb.ListNodesResponse{}, false)
 	if out.Len() > 0 || strings.Count(errOut.String(), "llmos ") < 3 {
 		t.Errorf("the empty lists printed stdout %q and stderr %q, want no stdout and 3 suggested commands", out, errOut)
 	}

@@ -1,0 +1,2 @@
+// Package clustercmd implements the commands that administer nodes, queues, pools and servers.
+package clustercmd
