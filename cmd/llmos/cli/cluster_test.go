@@ -238,7 +238,8 @@ func TestRejectedSubmitPrintsErrorAndHint(t *testing.T) {
 	s := &fakeServer{refuse: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, `a job named "x" is still running as x-3`).Hint("stop it with llmos stop x-3")}
 	a, out, errOut, _ := startFakeServer(t, s)
 	if code := run(t.Context(), a, []string{"run", "--wait", "--", "x"}); code != clibase.ExitConflict || out.Len() > 0 {
-		t.Errorf("llmos run exited with code %d and printed %q for a rejected job, want code %d and no stdout", code, out, clibase.ExitConflict)
+		t.Errorf("llmos run exited with code %d and printed %q for a rejected job, want code %d and no stdout", code, out,
+			clibase.ExitConflict)
 	}
 	if want := "llmos: a job named \"x\" is still running as x-3\nhint: stop it with llmos stop x-3\n"; errOut.String() != want {
 		t.Errorf("llmos run printed %q to stderr, want %q", errOut, want)
@@ -282,7 +283,8 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code := run(t.Context(), a, []string{"ps"}); code != clibase.ExitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
-		t.Errorf("llmos ps exited with code %d and printed %q, want code %d and a cluster mismatch error", code, errOut, clibase.ExitInvalid)
+		t.Errorf("llmos ps exited with code %d and printed %q, want code %d and a cluster mismatch error", code, errOut,
+			clibase.ExitInvalid)
 	}
 }
 
@@ -293,8 +295,10 @@ func TestExpiredCertificateErrorExplainsRenewal(t *testing.T) {
 	} {
 		a, _, errOut, _ := startFakeServer(t, &fakeServer{member: member})
 		a.Now = func() time.Time { return time.Now().Add(1000 * time.Hour) }
-		if code := run(t.Context(), a, []string{"ps"}); code != clibase.ExitDenied || !regexp.MustCompile("^"+want).MatchString(errOut.String()) {
-			t.Errorf("llmos ps as %s exited with code %d and printed %q, want code %d and %q", member, code, errOut, clibase.ExitDenied, want)
+		if code := run(t.Context(), a, []string{"ps"}); code != clibase.ExitDenied ||
+			!regexp.MustCompile("^"+want).MatchString(errOut.String()) {
+			t.Errorf("llmos ps as %s exited with code %d and printed %q, want code %d and %q", member, code, errOut, clibase.ExitDenied,
+				want)
 		}
 	}
 }

@@ -72,7 +72,8 @@ func formatJobCompletion(v *pb.JobView) (string, pb.JobState) {
 }
 
 func completeServices(ctx context.Context, c pb.ClusterServiceClient, prefix string) (all []string) {
-	req := &pb.ListJobsRequest{State: jobview.StartedJobStates, Gathered: true, Brief: true, StoredOnly: true, Name: jobNameFromIDPrefix(prefix)}
+	req := &pb.ListJobsRequest{State: jobview.StartedJobStates, Gathered: true, Brief: true, StoredOnly: true,
+		Name: jobNameFromIDPrefix(prefix)}
 	jobs, err := client.AllJobs(ctx, c.ListJobs, req)
 	if err != nil {
 		return nil

@@ -57,7 +57,8 @@ func TestOutageErrorWarnsWriteMayHaveSucceeded(t *testing.T) {
 			f.Message, f.Hint)
 	}
 	other := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job x")
-	if err := clibase.ExplainClusterUnavailable(context.Background(), other, []string{"10.0.0.1:7300"}, nobody, false); err != error(other) {
+	if err := clibase.ExplainClusterUnavailable(context.Background(), other, []string{"10.0.0.1:7300"}, nobody,
+		false); err != error(other) {
 		t.Errorf("explainClusterUnavailable() = %v, want the unrelated error %v unchanged", err, other)
 	}
 }

@@ -57,7 +57,8 @@ func TestPSCommandSendsFiltersToServer(t *testing.T) {
 			t.Errorf("llmos ps sent the request %q, want it to contain %q", got.requests, want)
 		}
 	}
-	if got := rig.runCommand(t, strings.Fields("ps --state done")); got.code != clibase.ExitInvalid || !strings.Contains(got.errors, "succeeded") {
+	if got := rig.runCommand(t, strings.Fields("ps --state done")); got.code != clibase.ExitInvalid ||
+		!strings.Contains(got.errors, "succeeded") {
 		t.Errorf("llmos ps --state done exited with code %d and printed %q, want a usage error that lists the states",
 			got.code, got.errors)
 	}

@@ -155,7 +155,8 @@ func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	})
 	part("reserve ls", func() { clustercmd.ShowReservations(a, exampleReservations(), map[string]string{"n-a": "gpu-1"}) })
 	part("config get", func() {
-		clustercmd.ShowSchedulerSettings(a, &pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true}, nil)
+		clustercmd.ShowSchedulerSettings(a, &pb.SchedulerConfig{Backfill: "none", HoldAfterMs: 90_000, ElasticEveryMs: -1, NoPreempt: true},
+			nil)
 	})
 	part("plan", func() {
 		runcmd.ShowPlan(a, &pb.JobSpec{Name: "train"}, examplePlan(), "the virtual environment /home/me/venv, active here, goes along")

@@ -44,7 +44,8 @@ func (s *fakeServer) RemoveAccessKey(_ context.Context, r *pb.RemoveAccessKeyReq
 // TestServiceCommandsSendExpectedRequests runs llmos serve and the related commands against a
 // fakeServer.
 func TestServiceCommandsSendExpectedRequests(t *testing.T) {
-	s := &fakeServer{views: []*pb.JobView{clitest.ServiceView(1), clitest.ServiceView(1, clitest.ReplicaView(0, clitest.JobRunning, true, ""))},
+	s := &fakeServer{views: []*pb.JobView{clitest.ServiceView(1),
+		clitest.ServiceView(1, clitest.ReplicaView(0, clitest.JobRunning, true, ""))},
 		status: &pb.ClusterStatus{Gateways: []string{"http://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	var b strings.Builder
@@ -105,9 +106,11 @@ func TestPSShowsServicesAndReplicas(t *testing.T) {
 	busy.Service = &pb.ServiceView{RequestsPerS: 12.44}
 	jobs := &pb.ListJobsResponse{Jobs: []*pb.JobView{
 		busy, copyOf("chat-1", 4, clitest.JobRunning, &pb.ReplicaStatus{Ready: true}), copyOf("chat-1", 5, clitest.JobRunning, &pb.ReplicaStatus{Reason: "its probes fail"}),
-		copyOf("chat-1", 2, clitest.JobRunning, &pb.ReplicaStatus{Ready: true, RetireMs: 1}), copyOf("chat-1", 6, clitest.JobPending, &pb.ReplicaStatus{}),
+		copyOf("chat-1", 2, clitest.JobRunning, &pb.ReplicaStatus{Ready: true, RetireMs: 1}),
+		copyOf("chat-1", 6, clitest.JobPending, &pb.ReplicaStatus{}),
 		newServiceView("idle-1", 0, &pb.ServiceStatus{Revision: 1}),
-		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}), copyOf("embed-2", 0, clitest.JobRunning, &pb.ReplicaStatus{Ready: true}),
+		newServiceView("embed-2", 1, &pb.ServiceStatus{Revision: 1}),
+		copyOf("embed-2", 0, clitest.JobRunning, &pb.ReplicaStatus{Ready: true}),
 	}}
 	a, out, _ := clitest.NewTestApp()
 	inspectcmd.ShowJobs(a, jobs, map[string]string{"n-a": "gpu-1"}, false, false)

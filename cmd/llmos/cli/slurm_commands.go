@@ -60,7 +60,8 @@ func connectForSlurm(ctx context.Context, a *clibase.App) (*slurmcli.Cluster, er
 }
 
 func slurmInstallCommand(a *clibase.App) *cobra.Command {
-	return &cobra.Command{Use: "install DIR", Short: "Create links named sbatch, srun and so on", Args: clibase.RequireArgCount(1, 1, "a directory"),
+	return &cobra.Command{Use: "install DIR", Short: "Create links named sbatch, srun and so on",
+		Args: clibase.RequireArgCount(1, 1, "a directory"),
 		Long: `Create a link to llmos in DIR for each Slurm command. Existing files are never replaced.
 
 Some libraries, such as submitit, switch to Slurm when they find srun in PATH. Scripts that you submit

@@ -26,13 +26,15 @@ func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	out.Reset()
 	clustercmd.ShowStatus(a, clitest.ExampleClusterStatus())
 	a.Printf("\n")
-	clustercmd.ShowStatus(a, &pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
+	clustercmd.ShowStatus(a,
+		&pb.ClusterStatus{ClusterId: "c-1", ClockAheadMs: -86_400_000, InvariantFault: "I2: device d of node n is held twice"})
 	clitest.CheckGolden(t, "status.golden", out.String())
 	out.Reset()
 	isPending := &pb.Explanation{JobId: "second-1", State: pb.JobState_JOB_STATE_PENDING, Reason: "needs 3 devices at once; the freest node has 1",
 		Remedy: "it starts when first-1 ends", Details: []string{"gpu-1: 1 of 4 devices are free", "gpu-2: is silent"},
-		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3, ExpectedStartMs: clitest.FixedNow.Add(72 * time.Minute).UnixMilli(),
-		Events: []*pb.Event{{TimeMs: clitest.FixedNow.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: clitest.FixedNow.UnixMilli() + 1000, Kind: "job.waits"}}}
+		WouldStart: []string{"with 1 GPU", "in queue language"}, Position: 3,
+		ExpectedStartMs: clitest.FixedNow.Add(72 * time.Minute).UnixMilli(),
+		Events:          []*pb.Event{{TimeMs: clitest.FixedNow.UnixMilli(), Kind: "job.submitted", Message: "submitted by u-1"}, {TimeMs: clitest.FixedNow.UnixMilli() + 1000, Kind: "job.waits"}}}
 	inspectcmd.ShowExplanation(a, isPending, false)
 	a.Printf("\n")
 	inspectcmd.ShowExplanation(a, isPending, true)

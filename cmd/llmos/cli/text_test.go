@@ -28,7 +28,8 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 		if kind == pb.ErrorKind_ERROR_KIND_UNSPECIFIED {
 			continue
 		}
-		if got := a.ReportError(context.Background(), fault.New(kind, "a sentence").Hint("a way out")); got != code || got == clibase.ExitOK {
+		if got := a.ReportError(context.Background(), fault.New(kind, "a sentence").Hint("a way out")); got != code ||
+			got == clibase.ExitOK {
 			t.Errorf("reportError(%s) = %d, want the nonzero exit code %d", name, got, code)
 		}
 		if want := "llmos: a sentence\nhint: a way out\n"; errOut.String() != want {
@@ -44,7 +45,8 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(signalError{Signal: os.Interrupt})
-	if got := a.ReportError(ctx, context.Canceled); got != clibase.ExitInterrupted || errOut.String() != "llmos: stopped by signal: interrupt\n" {
+	if got := a.ReportError(ctx, context.Canceled); got != clibase.ExitInterrupted ||
+		errOut.String() != "llmos: stopped by signal: interrupt\n" {
 		t.Errorf("reportError() after an interrupt returned %d and printed %q, want %d and \"stopped by signal\"",
 			got, errOut, clibase.ExitInterrupted)
 	}

@@ -27,7 +27,8 @@ import (
 
 // ServeOverTLS starts server on loopback, and returns an app that has the credentials of member in
 // dir. It passes the server's address to setAddr.
-func ServeOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *clibase.App, out, errOut *LockedBuffer, dir string) {
+func ServeOverTLS(t *testing.T, server *grpc.Server, member string,
+	setAddr func(string)) (a *clibase.App, out, errOut *LockedBuffer, dir string) {
 	t.Helper()
 	now := time.Now()
 	authority, err := keyring.NewCA("c-1", now)

@@ -48,7 +48,8 @@ func withContexts(a *clibase.App, cmd *cobra.Command, run func(contexts *credent
 
 func contextListCommand(a *clibase.App) *cobra.Command {
 	var output clibase.OutputFormat
-	cmd := &cobra.Command{Use: "ls", Short: "List your contexts", Args: clibase.RequireArgCount(0, 0, "no arguments"), Example: "  llmos context ls"}
+	cmd := &cobra.Command{Use: "ls", Short: "List your contexts", Args: clibase.RequireArgCount(0, 0, "no arguments"),
+		Example: "  llmos context ls"}
 	output.AddFlag(cmd)
 	return withContexts(a, cmd, func(contexts *credentials.Contexts, _ []string) error {
 		type row struct {
@@ -80,7 +81,8 @@ func contextListCommand(a *clibase.App) *cobra.Command {
 			if r.Current {
 				mark = "*"
 			}
-			t.AddRow(clibase.PlainCell(r.Name), clibase.PlainCell(mark), clibase.PlainCell(r.ClusterID), clibase.PlainCell(strings.Join(r.Servers, ",")))
+			t.AddRow(clibase.PlainCell(r.Name), clibase.PlainCell(mark), clibase.PlainCell(r.ClusterID),
+				clibase.PlainCell(strings.Join(r.Servers, ",")))
 		}
 		a.PrintTable(t)
 		return nil

@@ -17,7 +17,8 @@ const maxObjectsShown = 10
 
 func SecurityCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "security", Short: "Check whether the cluster is safe for several teams", Args: clibase.RequireArgCount(0, 0, "the subcommand check"),
+		Use: "security", Short: "Check whether the cluster is safe for several teams",
+		Args:    clibase.RequireArgCount(0, 0, "the subcommand check"),
 		Example: "  llmos security check",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}

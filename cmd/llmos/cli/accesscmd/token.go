@@ -60,7 +60,8 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 	case f.ephemeral:
 		return nil, clibase.InvalidInputf("--ephemeral cannot be used without --reusable").Hint("add --reusable")
 	case len(f.labels) > 0:
-		return nil, clibase.InvalidInputf("--label cannot be used without --reusable").Hint("add --reusable, or pass --label to llmos agent")
+		return nil, clibase.InvalidInputf("--label cannot be used without --reusable").
+			Hint("add --reusable, or pass --label to llmos agent")
 	}
 	if f.name == "" {
 		member, err := transport.ParseRole(f.role)
@@ -97,7 +98,8 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 // buildReusableRequest builds the request for a token that admits any number of agents.
 func (f *tokenFlags) buildReusableRequest() (*pb.CreateJoinTokenRequest, error) {
 	if f.role != "agent" || f.name != "" || f.expireLogin {
-		return nil, clibase.InvalidInputf("--reusable is valid only for an agent token").Hint("use --role agent without --for and --expire-login")
+		return nil, clibase.InvalidInputf("--reusable is valid only for an agent token").
+			Hint("use --role agent without --for and --expire-login")
 	}
 	labels, err := daemonconfig.ParseLabels(f.labels)
 	if err != nil {
@@ -186,7 +188,8 @@ func createToken(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags,
 
 // createTokenAsServer creates a join token with the certificate in a server's data directory, which has every permission.
 // A user who can read that directory regains access this way when no administrator is left.
-func createTokenAsServer(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, output *clibase.OutputFormat, o *tokenFlags, dataDir string) error {
+func createTokenAsServer(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, output *clibase.OutputFormat, o *tokenFlags,
+	dataDir string) error {
 	creds, err := transport.LoadCredentials(filepath.Join(dataDir, "tls"))
 	if err != nil {
 		return fault.From(err).At("--as-server", 0).Hint("specify the data directory of a server on this host, and run the command as a user who can read that directory")

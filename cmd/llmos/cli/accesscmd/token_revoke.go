@@ -14,7 +14,8 @@ import (
 )
 
 func tokenListCommand(a *clibase.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [USER]", Short: "List valid tokens and logins", Args: clibase.RequireArgCount(0, 1, "at most one user name"),
+	cmd := &cobra.Command{Use: "ls [USER]", Short: "List valid tokens and logins",
+		Args: clibase.RequireArgCount(0, 1, "at most one user name"),
 		Long: `List the valid tokens and logins that you can revoke. The list never shows a token's secret.
 
 Every user sees their own tokens and logins, and the tokens that they created. An operator also sees
@@ -93,7 +94,8 @@ func describeCredential(k *pb.CredentialView) string {
 }
 
 func tokenRevokeCommand(a *clibase.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: clibase.RequireArgCount(1, 1, "the ID of one token or login"),
+	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login",
+		Args: clibase.RequireArgCount(1, 1, "the ID of one token or login"),
 		Long: `Revoke one token or login immediately. The user's other tokens and logins stay valid. To find the ID,
 run "llmos token ls". You can also pass the token itself instead of its ID.
 

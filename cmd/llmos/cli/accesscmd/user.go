@@ -175,7 +175,8 @@ func addGiveUpAdminFlag(cmd *cobra.Command, giveUp *bool) {
 
 func userRevokeCommand(a *clibase.App) *cobra.Command {
 	var stop, created bool
-	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately", Args: clibase.RequireArgCount(1, 1, "one user name"),
+	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately",
+		Args: clibase.RequireArgCount(1, 1, "one user name"),
 		Long: `Revoke all certificates and tokens of a user or service account. The user's open shells, port
 forwards and log streams close within one second. The user's jobs keep running unless you set
 --stop-jobs.
@@ -245,7 +246,8 @@ func showCreatedByUser(a *clibase.App, resp *pb.RevokeAccessResponse, revoked bo
 // userAddCommand returns the `llmos user add` command.
 func userAddCommand(a *clibase.App) *cobra.Command {
 	o, dir := &tokenFlags{}, ""
-	cmd := &cobra.Command{Use: "add NAME", Short: "Add a user and print a login token", Args: clibase.RequireArgCount(1, 1, "one user name"),
+	cmd := &cobra.Command{Use: "add NAME", Short: "Add a user and print a login token",
+		Args: clibase.RequireArgCount(1, 1, "one user name"),
 		Long: `Add a user with a role, and print the token that the user passes to "llmos login".
 
 If the cluster has no administrator left, run this command on a server host with --as-server and

@@ -12,7 +12,8 @@ import (
 )
 
 func WhoamiCommand(a *clibase.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster", Args: clibase.RequireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster",
+		Args:    clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos whoami\n  llmos whoami -o json"}
 	var c clibase.ConnectionFlags
 	var output clibase.OutputFormat

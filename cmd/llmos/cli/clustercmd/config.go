@@ -80,7 +80,8 @@ func ShowSchedulerSettings(a *clibase.App, config *pb.SchedulerConfig, asked []*
 		if set {
 			origin = "set"
 		}
-		t.AddRow(clibase.PlainCell(s.Key), clibase.PlainCell(value), clibase.TableCell{Text: origin, Color: clibase.StyleFaint}, clibase.PlainCell(s.Description))
+		t.AddRow(clibase.PlainCell(s.Key), clibase.PlainCell(value), clibase.TableCell{Text: origin, Color: clibase.StyleFaint},
+			clibase.PlainCell(s.Description))
 	}
 	a.PrintTable(t)
 }
@@ -89,7 +90,8 @@ func configSetCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "set KEY=VALUE...", Short: "Change scheduler settings", Args: clibase.RequireArgCount(1, -1, "one or more KEY=VALUE arguments"),
+		Use: "set KEY=VALUE...", Short: "Change scheduler settings",
+		Args: clibase.RequireArgCount(1, -1, "one or more KEY=VALUE arguments"),
 		Long: `Change one or more scheduler settings. If any value is invalid, no setting changes. Use KEY=default
 to reset a setting. The "scheduler." prefix of a key is optional.
 

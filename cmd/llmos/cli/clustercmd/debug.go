@@ -21,7 +21,8 @@ const profileTimeout = 2 * time.Minute // longer than the maximum profile durati
 
 // DebugCommand returns the `llmos debug` command.
 func DebugCommand(a *clibase.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: clibase.RequireArgCount(0, 0, "the subcommand profile"),
+	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent",
+		Args: clibase.RequireArgCount(0, 0, "the subcommand profile"),
 		Long: "Collect diagnostic data from a running server or agent.", Example: "  llmos debug profile gpu-7",
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(debugProfileCommand(a))

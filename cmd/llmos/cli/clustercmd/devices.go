@@ -19,7 +19,8 @@ func DevicesCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "devices [NODE]", Short: "List GPUs with their health and usage", Args: clibase.RequireArgCount(0, 1, "at most one node name or ID"),
+		Use: "devices [NODE]", Short: "List GPUs with their health and usage",
+		Args: clibase.RequireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List the GPUs and other accelerators of all nodes, or of one node. Each row shows a device's health,
 allocated share (GRANTED), utilization (BUSY), memory usage, temperature, power and tasks. The ECC
 column shows the number of corrected and uncorrected memory errors.`,
@@ -94,7 +95,8 @@ func formatAllocatedShare(n *pb.NodeView, id string) string {
 // Unknown values are shown as "-".
 func deviceMetricCells(s *pb.DeviceSample, d *pb.Device) []clibase.TableCell {
 	if s == nil {
-		return []clibase.TableCell{clibase.PlainCell("-"), clibase.PlainCell(humanize.CompactBytes(d.MemoryBytes)), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-")}
+		return []clibase.TableCell{clibase.PlainCell("-"), clibase.PlainCell(humanize.CompactBytes(d.MemoryBytes)), clibase.PlainCell("-"),
+			clibase.PlainCell("-"), clibase.PlainCell("-")}
 	}
 	known := func(n int64, text string) clibase.TableCell {
 		if n < 0 {

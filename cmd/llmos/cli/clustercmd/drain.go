@@ -66,7 +66,8 @@ Use --undo to return the node to service.`,
 }
 
 // runDrain drains a node. If a service would lose replicas, it first prompts or warns the user.
-func runDrain(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, req *pb.DrainNodeRequest, confirmed bool) error {
+func runDrain(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, req *pb.DrainNodeRequest,
+	confirmed bool) error {
 	send := func(ctx context.Context, s *clibase.Session) error { return sendDrain(ctx, a, s, f, req) }
 	req.ProtectServices = req.StopAfterMs != 0
 	err := a.WithSession(cmd, c, send)

@@ -133,7 +133,8 @@ func slowestLinksTable(a *clibase.App, nodes []*pb.NodeView) *clibase.Table {
 		if l.Probed {
 			how += " (probe)"
 		}
-		t.AddRow(clibase.PlainCell(l.from), clibase.PlainCell(l.to), clibase.PlainCell(clibase.FormatByteRate(l.BytesPerS)+"/s"), clibase.PlainCell(how))
+		t.AddRow(clibase.PlainCell(l.from), clibase.PlainCell(l.to), clibase.PlainCell(clibase.FormatByteRate(l.BytesPerS)+"/s"),
+			clibase.PlainCell(how))
 	}
 	return t
 }

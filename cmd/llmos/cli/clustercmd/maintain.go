@@ -104,7 +104,8 @@ func (m *maintainFlags) options(names, command []string) (o maintenance.Options,
 	}
 	if len(command) > 0 {
 		if _, err := exec.LookPath(command[0]); err != nil {
-			return o, clibase.InvalidInputf("cannot run the command: %w", err).Hint("the command runs on this machine; to run it on the node, use ssh")
+			return o, clibase.InvalidInputf("cannot run the command: %w", err).
+				Hint("the command runs on this machine; to run it on the node, use ssh")
 		}
 	}
 	timeoutMS, err := jobspec.ParseDuration(m.nodeTimeout)

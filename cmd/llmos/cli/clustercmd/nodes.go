@@ -23,7 +23,8 @@ func NodesCommand(a *clibase.App) *cobra.Command {
 	var f clibase.OutputFormat
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: clibase.RequireArgCount(0, 1, "at most one node name or ID"),
+		Use: "nodes [NODE]", Short: "List nodes and their allocated resources",
+		Args: clibase.RequireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List nodes with their allocated and total CPU, memory, disk and GPUs. If you name a node, the
 command also shows what the node's removal would lose, and the node's recent events.
 
@@ -119,7 +120,8 @@ func ShowNodes(a *clibase.App, nodes *pb.ListNodesResponse, isNamed bool) {
 }
 
 func nodeTable(nodes *pb.ListNodesResponse) *clibase.Table {
-	t := &clibase.Table{Header: []string{"NAME", "STATE", "CPU", "MEM", "DISK", "GPUS", "ENGINE", "TASKS", "ADDR"}, OptionalColumns: []int{4, 6}}
+	t := &clibase.Table{Header: []string{"NAME", "STATE", "CPU", "MEM", "DISK", "GPUS", "ENGINE", "TASKS", "ADDR"},
+		OptionalColumns: []int{4, 6}}
 	labelled := slices.ContainsFunc(nodes.Nodes, func(n *pb.NodeView) bool { return len(n.GetNode().GetLabels()) > 0 })
 	if labelled {
 		t.Header = append(t.Header, "LABELS")
@@ -256,7 +258,8 @@ func nodeNotFoundError(name string) error {
 // nodesRemoveCommand returns the `llmos nodes rm` command.
 func nodesRemoveCommand(a *clibase.App) *cobra.Command {
 	var revoke, force bool
-	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster", Args: clibase.RequireArgCount(1, 1, "the name or ID of one node"),
+	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster",
+		Args: clibase.RequireArgCount(1, 1, "the name or ID of one node"),
 		Long: `Remove a node from the cluster, and release the resources that are still allocated to its lost
 tasks. Run this command only after the host is shut down or permanently lost. You cannot remove a
 node that has running tasks.

@@ -36,7 +36,8 @@ func poolListCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List the node pools, or the hosts of one pool", Args: clibase.RequireArgCount(0, 1, "at most one pool name"),
+		Use: "ls [NAME]", Short: "List the node pools, or the hosts of one pool",
+		Args: clibase.RequireArgCount(0, 1, "at most one pool name"),
 		Long: `List the node pools with their shapes and problems. With NAME, also show that pool's settings and the
 status of each host.`,
 		Example: "  llmos pool ls\n  llmos pool ls h100",
@@ -73,7 +74,8 @@ func showPools(a *clibase.App, pools []*pb.PoolView) {
 			gpus = fmt.Sprintf("%dx%s", p.Spec.Gpus, p.Spec.GpuModel)
 		}
 		t.AddRow(clibase.PlainCell(p.Spec.Name), clibase.PlainCell(gpus), clibase.PlainCell(fmt.Sprint(float64(p.Spec.CpuMilli)/1000)), clibase.PlainCell(humanize.Bytes(p.Spec.MemoryBytes)),
-			clibase.PlainCell(fmt.Sprint(p.Spec.MinHosts)), clibase.PlainCell(fmt.Sprint(p.Spec.MaxHosts)), clibase.PlainCell(formatPoolHosts(p)))
+			clibase.PlainCell(fmt.Sprint(p.Spec.MinHosts)), clibase.PlainCell(fmt.Sprint(p.Spec.MaxHosts)),
+			clibase.PlainCell(formatPoolHosts(p)))
 	}
 	a.PrintTable(t)
 	for _, p := range pools {
@@ -96,7 +98,8 @@ func showPoolDetails(a *clibase.App, p *pb.PoolView) {
 	}
 	t := &clibase.Table{Header: []string{"HOST", "NODE", "STATUS", "DETAIL"}}
 	for _, h := range p.Hosts {
-		t.AddRow(clibase.PlainCell(h.Name), clibase.PlainCell(cmp.Or(h.NodeName, "-")), clibase.PlainCell(h.Status), clibase.PlainCell(cmp.Or(h.Detail, "-")))
+		t.AddRow(clibase.PlainCell(h.Name), clibase.PlainCell(cmp.Or(h.NodeName, "-")), clibase.PlainCell(h.Status),
+			clibase.PlainCell(cmp.Or(h.Detail, "-")))
 	}
 	a.Printf("\n")
 	a.PrintTable(t)

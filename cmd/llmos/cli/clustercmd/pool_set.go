@@ -45,7 +45,8 @@ a pool continues unless you specify --max.`
 func poolSetCommand(a *clibase.App) *cobra.Command {
 	o := &poolSetFlags{}
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Create or change a node pool", Long: poolSetLong, Args: clibase.RequireArgCount(1, 1, "the name of one pool"),
+		Use: "set NAME", Short: "Create or change a node pool", Long: poolSetLong,
+		Args: clibase.RequireArgCount(1, 1, "the name of one pool"),
 		Example: "  llmos pool set h100 --max 16 --gpus 8 --gpu-model H100-80GB --cpu 96 --memory 1TiB \\\n" +
 			"    --create 'cloud create' --delete 'cloud delete'\n" +
 			"  llmos pool set h100 --min 2 --idle-timeout 30m",

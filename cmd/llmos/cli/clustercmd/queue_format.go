@@ -50,7 +50,8 @@ func queueRuleCells(r *pb.EffectiveQueueRules) []clibase.TableCell {
 	if isIsolatedByDefault(r) {
 		isolated += multiTeamMark
 	}
-	return []clibase.TableCell{clibase.PlainCell(priority), clibase.PlainCell(isolated), clibase.PlainCell(clibase.EnumDisplayName(r.GetNetwork().String(), "NETWORK_REACH_"))}
+	return []clibase.TableCell{clibase.PlainCell(priority), clibase.PlainCell(isolated),
+		clibase.PlainCell(clibase.EnumDisplayName(r.GetNetwork().String(), "NETWORK_REACH_"))}
 }
 
 // QueueTable returns the queue tree as a table, with children indented below the parent. omitShares

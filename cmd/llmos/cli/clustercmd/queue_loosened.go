@@ -69,7 +69,8 @@ func loosenedRestrictions(before, after queueTree, name string) (warnings []stri
 		warnings = append(warnings, fmt.Sprintf("queue %s: the file %s; to undo this change, set \"%s: %v\" in the file and apply the file again", name, change, field, value))
 	}
 	if q.Network < old.Network && now.Network < was.Network { // stricter policies have higher values
-		from, to := clibase.EnumDisplayName(was.Network.String(), "NETWORK_REACH_"), clibase.EnumDisplayName(now.Network.String(), "NETWORK_REACH_")
+		from, to := clibase.EnumDisplayName(was.Network.String(), "NETWORK_REACH_"),
+			clibase.EnumDisplayName(now.Network.String(), "NETWORK_REACH_")
 		warn(fmt.Sprintf("loosens the network policy from %s to %s", from, to), "network", from)
 	}
 	if old.Isolated && !now.Isolated {

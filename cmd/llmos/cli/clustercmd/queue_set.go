@@ -23,7 +23,8 @@ func (o queueSetFlags) buildChange() (func(*pb.Queue), error) {
 		return nil, clibase.InvalidInputf("no setting to change").Hint("use --network, --priority-max or --account; to change other settings, run: llmos queue apply FILE")
 	}
 	if !slices.Contains([]string{"", "all", "cluster", "none"}, o.network) {
-		return nil, clibase.InvalidInputf("invalid network policy %s: must be all, cluster or none", fault.Quoted(o.network)).At("--network", 0)
+		return nil,
+			clibase.InvalidInputf("invalid network policy %s: must be all, cluster or none", fault.Quoted(o.network)).At("--network", 0)
 	}
 	network := pb.NetworkReach(pb.NetworkReach_value["NETWORK_REACH_"+strings.ToUpper(o.network)])
 	var priorityMax int32

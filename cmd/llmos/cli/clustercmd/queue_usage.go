@@ -45,7 +45,8 @@ updated every 5 minutes. Dates are in UTC. JSON output contains the daily record
 				return err
 			}
 			if f.JSON && len(by)+len(prices) > 0 {
-				return clibase.InvalidInputf("--by and --price cannot be used with -o json, which prints the daily records").Hint("use -o csv")
+				return clibase.InvalidInputf("--by and --price cannot be used with -o json, which prints the daily records").
+					Hint("use -o csv")
 			}
 			layout, err := usagereport.ParseLayout(by, prices)
 			if err != nil {
@@ -98,7 +99,8 @@ func (p usagePeriodFlags) buildRequest(now time.Time) (*pb.ListUsageRequest, err
 	case p.month != "":
 		first, err := time.Parse("2006-01", p.month)
 		if err != nil || dayNumber(first) < 0 {
-			return nil, clibase.InvalidInputf("invalid month %s", fault.Quoted(p.month)).Hint("use the form YYYY-MM, such as 2026-03").At("--month", 0)
+			return nil, clibase.InvalidInputf("invalid month %s", fault.Quoted(p.month)).
+				Hint("use the form YYYY-MM, such as 2026-03").At("--month", 0)
 		}
 		return &pb.ListUsageRequest{FromDay: dayNumber(first), ToDay: dayNumber(first.AddDate(0, 1, -1))}, nil
 	}

@@ -49,7 +49,8 @@ func ReserveCommand(a *clibase.App) *cobra.Command {
 			"  llmos reserve cooling --start 2026-11-28T06:00 --for 1h --node gpu-1,gpu-2 --maintenance",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.dryRun && o.output.JSON {
-				return clibase.InvalidInputf("--output json cannot be used with --dry-run, which prints only text").Hint("omit one of the flags")
+				return clibase.InvalidInputf("--output json cannot be used with --dry-run, which prints only text").
+					Hint("omit one of the flags")
 			}
 			r, err := reservationFromFlags(a, o, args[0])
 			if err != nil {
@@ -250,7 +251,8 @@ const maxNamedReservationNodes = 4 // a reservation with more nodes shows only t
 func reserveRemoveCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{
-		Use: "rm NAME", Short: "Delete a reservation and release its capacity", Args: clibase.RequireArgCount(1, 1, "the name of one reservation"),
+		Use: "rm NAME", Short: "Delete a reservation and release its capacity",
+		Args:    clibase.RequireArgCount(1, 1, "the name of one reservation"),
 		Example: "  llmos reserve rm friday",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {

@@ -68,7 +68,8 @@ func formatResumeResult(f *pb.ResumeResponse, dryRun bool) string {
 		fmt.Fprintf(&b, "artifact %s  was missing from the backup and was adopted from a node\n", version)
 	}
 	for _, q := range f.Quarantined {
-		fmt.Fprintf(&b, "%s  is quarantined on node %s; for details, run: llmos data quarantine\n", datacmd.DescribeQuarantined(q.Content), q.Node)
+		fmt.Fprintf(&b, "%s  is quarantined on node %s; for details, run: llmos data quarantine\n", datacmd.DescribeQuarantined(q.Content),
+			q.Node)
 	}
 	if len(f.QuarantineUnlisted) > 0 {
 		fmt.Fprintf(&b, "the list of quarantined content is incomplete for these nodes: %s\n", strings.Join(f.QuarantineUnlisted, ", "))

@@ -140,7 +140,8 @@ func (o *setupFlags) targets(ctx context.Context, args []string) (targets []setu
 	if o.hostsFile != "" {
 		text, err := open.ReadFile(ctx, o.hostsFile, maxHostsFileBytes)
 		if err != nil {
-			return nil, clibase.InvalidInputf("cannot read the hosts file: %w", err).Hint("set --hosts-file to a text file with one host on each line")
+			return nil, clibase.InvalidInputf("cannot read the hosts file: %w", err).
+				Hint("set --hosts-file to a text file with one host on each line")
 		}
 		listed, err := setup.ParseHostsFile(string(text))
 		if err != nil {

@@ -78,7 +78,8 @@ func runSimulation(ctx context.Context, a *clibase.App, s *simulateFlags) error 
 	}
 	if s.out != "" {
 		if err := os.MkdirAll(s.out, 0o755); err != nil {
-			return clibase.InvalidInputf("cannot create the directory for the charts: %w", err).Hint("use a writable directory").At("--out", 0)
+			return clibase.InvalidInputf("cannot create the directory for the charts: %w", err).
+				Hint("use a writable directory").At("--out", 0)
 		}
 	}
 	var results []*simulate.Result
@@ -120,7 +121,8 @@ func loadSimulationInputs(ctx context.Context, a *clibase.App, s *simulateFlags)
 	case !(s.scale > 0 && s.scale <= 1000) || math.IsNaN(s.scale):
 		return nil, nil, clibase.InvalidInputf("invalid scale factor %v", s.scale).Hint("use a factor greater than 0 and at most 1000").At("--scale-nodes", 0)
 	case len(s.policies) == 0:
-		return nil, nil, clibase.InvalidInputf("no policy was specified").Hint("to list the policies, run: llmos simulate --help").At("--policy", 0)
+		return nil, nil, clibase.InvalidInputf("no policy was specified").
+			Hint("to list the policies, run: llmos simulate --help").At("--policy", 0)
 	case s.maxJobs < 0:
 		return nil, nil, clibase.InvalidInputf("invalid job count %d: must not be negative", s.maxJobs).Hint("omit --jobs to simulate all jobs").At("--jobs", 0)
 	}

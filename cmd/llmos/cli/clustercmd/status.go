@@ -94,7 +94,8 @@ func ShowStatus(a *clibase.App, s *pb.ClusterStatus) {
 		line("data", t.Colorize(clibase.ColorRed, "lost: "+clibase.SanitizeLine(humanize.Content(lost))+"; push the same files again, or delete the versions with: llmos data rm"))
 	}
 	if away := s.GetContent().GetUnavailable(); away != nil {
-		line("data", t.Colorize(clibase.ColorRed, "unavailable, all copies are on unreachable nodes: "+clibase.SanitizeLine(humanize.Content(away))))
+		line("data",
+			t.Colorize(clibase.ColorRed, "unavailable, all copies are on unreachable nodes: "+clibase.SanitizeLine(humanize.Content(away))))
 	}
 	if few := s.GetContent().GetUnderReplicated(); few != nil {
 		line("data", t.Colorize(clibase.ColorYellow, "under-replicated: "+clibase.SanitizeLine(humanize.Content(few))))

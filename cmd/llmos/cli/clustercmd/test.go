@@ -37,7 +37,8 @@ const nodeTestTimeout = 90 * time.Second
 
 // TestCommand returns the `llmos test` command.
 func TestCommand(a *clibase.App) *cobra.Command {
-	cmd := &cobra.Command{Use: "test NODE", Short: "Run hardware tests on a node", Args: clibase.RequireArgCount(1, 1, "one node"), Long: nodeTestLong,
+	cmd := &cobra.Command{Use: "test NODE", Short: "Run hardware tests on a node", Args: clibase.RequireArgCount(1, 1, "one node"),
+		Long:    nodeTestLong,
 		Example: "  llmos test gpu-17\n  llmos test -o json gpu-17"}
 	var c clibase.ConnectionFlags
 	var output clibase.OutputFormat

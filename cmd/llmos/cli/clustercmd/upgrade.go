@@ -44,7 +44,8 @@ func UpgradeCommand(a *clibase.App) *cobra.Command {
 		})
 	var release bool
 	hold := newUpgradeSubcommand(a, "hold", "Prevent the upgrade from being finalized automatically",
-		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release", func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
+		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release",
+		func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
 			return s.HoldUpgrade(ctx, &pb.HoldUpgradeRequest{Release: release})
 		})
 	hold.Flags().BoolVar(&release, "release", false, "remove the hold, so that llmos finalizes the upgrade automatically")
@@ -52,7 +53,8 @@ func UpgradeCommand(a *clibase.App) *cobra.Command {
 	return cmd
 }
 
-func newUpgradeSubcommand(a *clibase.App, use, short, long, example string, call func(context.Context, *clibase.Session) (*pb.Upgrade, error)) *cobra.Command {
+func newUpgradeSubcommand(a *clibase.App, use, short, long, example string,
+	call func(context.Context, *clibase.Session) (*pb.Upgrade, error)) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{

@@ -132,7 +132,8 @@ func checkpointTable(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsRespon
 			where += ": " + v.Reason
 		}
 		t.AddRow(clibase.PlainCell(strconv.FormatInt(v.Step, 10)), clibase.PlainCell(attempt), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(v.SavedMs))+" ago"), clibase.PlainCell(humanize.CompactBytes(v.SizeBytes)),
-			clibase.PlainCell(fmt.Sprintf("%d/%d", v.RanksSaved, v.RanksNeeded)), clibase.TableCell{Text: state, Color: color}, clibase.PlainCell(where))
+			clibase.PlainCell(fmt.Sprintf("%d/%d", v.RanksSaved, v.RanksNeeded)), clibase.TableCell{Text: state, Color: color},
+			clibase.PlainCell(where))
 	}
 	return t
 }

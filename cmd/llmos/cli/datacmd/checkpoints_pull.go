@@ -178,7 +178,8 @@ func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags
 // reportOmittedLinks lists the links that a download cannot represent as files.
 func reportOmittedLinks(a *clibase.App, merged *savetree.Index) {
 	for _, f := range merged.OtherLinks() {
-		a.Eprintf("the download omits the symbolic link %s, which points to %s\n", clibase.SanitizeLine(f.Path), clibase.SanitizeLine(f.Link))
+		a.Eprintf("the download omits the symbolic link %s, which points to %s\n", clibase.SanitizeLine(f.Path),
+			clibase.SanitizeLine(f.Link))
 	}
 }
 

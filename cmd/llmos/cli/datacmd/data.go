@@ -34,7 +34,8 @@ artifact.`
 func DataCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,
-		Args:    clibase.RequireArgCount(0, 0, "one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
+		Args: clibase.RequireArgCount(0, 0,
+			"one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
 		Example: "  llmos data push ./llama llama:v3\n  llmos data ls\n  llmos data pull my-model",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -56,7 +57,8 @@ func dataListCommand(a *clibase.App) *cobra.Command {
 	var f clibase.OutputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact", Args: clibase.RequireArgCount(0, 1, "at most one artifact name"),
+		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact",
+		Args:    clibase.RequireArgCount(0, 1, "at most one artifact name"),
 		Long:    "List the artifacts that you can access. With NAME, list the versions of that artifact, newest first.",
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -83,7 +85,8 @@ func dataListCommand(a *clibase.App) *cobra.Command {
 
 // changeArtifact applies a metadata change to the named artifact version and prints the version
 // followed by done.
-func changeArtifact(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, change *pb.ChangeArtifact, name, done string) error {
+func changeArtifact(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, change *pb.ChangeArtifact,
+	name, done string) error {
 	ref, err := parseArtifactArg(name)
 	if err != nil {
 		return err
@@ -111,7 +114,8 @@ to the version that you name. Use --drop to remove tags.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			change, done := &pb.ChangeArtifact{AsQueue: as.Queue, Tags: args[1:]}, "is now tagged "+clibase.JoinWithAnd(args[1:])
 			if drop {
-				change.Tags, change.DropTags, done = nil, args[1:], "and all other versions are no longer tagged "+clibase.JoinWithAnd(args[1:])
+				change.Tags, change.DropTags, done = nil, args[1:],
+					"and all other versions are no longer tagged "+clibase.JoinWithAnd(args[1:])
 			}
 			return changeArtifact(a, cmd, &c, &f, change, args[0], done)
 		},
@@ -130,7 +134,8 @@ func dataPinCommand(a *clibase.App) *cobra.Command {
 	var copies int32
 	var reason string
 	cmd := &cobra.Command{
-		Use: "pin NAME[:TAG|@VERSION]", Short: "Protect an artifact version from deletion", Args: clibase.RequireArgCount(1, 1, "one artifact"),
+		Use: "pin NAME[:TAG|@VERSION]", Short: "Protect an artifact version from deletion",
+		Args: clibase.RequireArgCount(1, 1, "one artifact"),
 		Long: `Pin an artifact version. No user can delete a pinned version until you run "llmos data unpin". Use
 --copies to set how many nodes store the version.`,
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
@@ -152,7 +157,8 @@ func dataUnpinCommand(a *clibase.App) *cobra.Command {
 	var f clibase.OutputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: clibase.RequireArgCount(1, 1, "one artifact"),
+		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted",
+		Args:    clibase.RequireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.Queue, Unpin: true}, args[0], "is now unpinned and can be deleted")

@@ -88,7 +88,8 @@ func showDataUsage(a *clibase.App, used *diskUsage, nodes *pb.ListNodesResponse)
 		if n.GetSample().GetDiskFreeBytes() > 0 {
 			free = humanize.CompactBytes(n.Sample.DiskFreeBytes)
 		}
-		t.AddRow(clibase.PlainCell(n.GetNode().GetName()), clibase.PlainCell(humanize.CompactBytes(used.Nodes[n.GetNode().GetId()])), clibase.PlainCell(free))
+		t.AddRow(clibase.PlainCell(n.GetNode().GetName()), clibase.PlainCell(humanize.CompactBytes(used.Nodes[n.GetNode().GetId()])),
+			clibase.PlainCell(free))
 	}
 	a.PrintTable(t)
 }

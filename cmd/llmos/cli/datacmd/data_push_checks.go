@@ -66,7 +66,8 @@ func rejectExcludedFile(path string, files *chunk.LocalFiles, exclude []string) 
 	top := files.Manifest().Entries[0]
 	skip, err := chunk.NewExcludeFilter(exclude)
 	if skip != nil && !top.Dir && skip(top.Path, false) {
-		return clibase.InvalidInputf("--exclude matches %s, which is the only file to push", path).Hint("push another path, or change --exclude")
+		return clibase.InvalidInputf("--exclude matches %s, which is the only file to push", path).
+			Hint("push another path, or change --exclude")
 	}
 	return err
 }

@@ -22,7 +22,8 @@ func dataQuarantineCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	cmd := &cobra.Command{
-		Use: "quarantine", Short: "List content on nodes that the servers have no record of", Args: clibase.RequireArgCount(0, 0, "no arguments"),
+		Use: "quarantine", Short: "List content on nodes that the servers have no record of",
+		Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `List the checkpoints and artifact versions that nodes have quarantined. A node quarantines content
 that the servers have no record of, for example after a restore from a backup. The node deletes
 quarantined content after 14 days. To keep the content, run "llmos data adopt".
@@ -59,7 +60,8 @@ func showQuarantine(a *clibase.App, found *pb.ResumeResponse) {
 	t := &clibase.Table{Header: []string{"ID", "NODE", "CONTENT", "OWNER", "QUEUE", "SIZE", "EXPIRES"}}
 	for _, q := range found.Quarantined {
 		c := q.GetContent()
-		t.AddRow(clibase.PlainCell(quarantineID(q)), clibase.PlainCell(q.Node), clibase.PlainCell(DescribeQuarantined(c)), clibase.PlainCell(c.GetProvenance().GetOwner()),
+		t.AddRow(clibase.PlainCell(quarantineID(q)), clibase.PlainCell(q.Node), clibase.PlainCell(DescribeQuarantined(c)),
+			clibase.PlainCell(c.GetProvenance().GetOwner()),
 			clibase.PlainCell(c.GetProvenance().GetQueue()), clibase.PlainCell(clibase.FormatMeasuredSize(c.GetSizeBytes())), clibase.PlainCell(a.FormatFutureTime(q.ExpiresMs)))
 	}
 	if len(found.Quarantined) == 0 {

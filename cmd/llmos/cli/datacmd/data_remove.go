@@ -123,7 +123,8 @@ func (f *dataRemoveFlags) parseArgument(arg string) (*pb.ArtifactRef, error) {
 	return ref, nil
 }
 
-func (f *dataRemoveFlags) remove(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef, all bool) (*pb.RemoveArtifactResponse, error) {
+func (f *dataRemoveFlags) remove(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef,
+	all bool) (*pb.RemoveArtifactResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.as.Queue})

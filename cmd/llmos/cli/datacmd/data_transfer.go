@@ -69,7 +69,8 @@ a cluster operator, the S3 objects must be public.`,
 				return clibase.InvalidInputf("--exclude applies only to local files and cannot be used with --from").Hint("to download fewer objects, use a longer prefix in the --from URL")
 			}
 			if p.secret != "" && !importsource.IsHub(p.sourceURL) {
-				return clibase.InvalidInputf("--secret applies only to a Hugging Face import").Hint("omit --secret, or use --from hf://ORG/NAME")
+				return clibase.InvalidInputf("--secret applies only to a Hugging Face import").
+					Hint("omit --secret, or use --from hf://ORG/NAME")
 			}
 			if p.sourceURL != "" {
 				return clibase.RequireArgCount(1, 1, "only the artifact name when --from is set")(cmd, args)
@@ -90,7 +91,8 @@ a cluster operator, the S3 objects must be public.`,
 	return cmd
 }
 
-func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, f *clibase.OutputFormat, p *dataPushFlags, args []string) error {
+func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, f *clibase.OutputFormat, p *dataPushFlags,
+	args []string) error {
 	ref, err := parseArtifactArg(args[len(args)-1])
 	if err != nil {
 		return err
@@ -215,7 +217,8 @@ indices. NAME@VERSION selects the files of one index.`,
 				return pullArtifact(cmd.Context(), a, &c, &p, ref, dest)
 			}
 			if p.byIndex {
-				return clibase.InvalidInputf("--by-index cannot be used with --store").Hint("download each version with %s@VERSION", ref.Name)
+				return clibase.InvalidInputf("--by-index cannot be used with --store").
+					Hint("download each version with %s@VERSION", ref.Name)
 			}
 			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
 				return clibase.InvalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
@@ -245,7 +248,8 @@ type DataPullFlags struct {
 	Include       func(path string) bool // see clienttransfer.PullRequest.Include
 }
 
-func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *DataPullFlags, ref *pb.ArtifactRef, dest string) error {
+func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *DataPullFlags, ref *pb.ArtifactRef,
+	dest string) error {
 	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
@@ -302,7 +306,8 @@ type contentSource struct {
 
 // pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
 // existing destination.
-func pullContent(ctx context.Context, a *clibase.App, digest []byte, source contentSource, p *DataPullFlags, dest, name, alternative string) error {
+func pullContent(ctx context.Context, a *clibase.App, digest []byte, source contentSource, p *DataPullFlags, dest, name,
+	alternative string) error {
 	d, err := chunk.DigestFromBytes(digest)
 	if err != nil {
 		return err

@@ -74,7 +74,8 @@ func listStoredCheckpoints(ctx context.Context, a *clibase.App, s *storeFlags, f
 	}
 	found := listing.Versions
 	return a.PrintResult(f, &pb.StoredVersions{Versions: found}, func() {
-		t := &clibase.Table{Header: []string{"STEP", "JOB", "SAVED", "SIZE", "RANKS"}, RightAligned: map[int]bool{0: true, 3: true, 4: true}}
+		t := &clibase.Table{Header: []string{"STEP", "JOB", "SAVED", "SIZE", "RANKS"},
+			RightAligned: map[int]bool{0: true, 3: true, 4: true}}
 		for _, v := range found {
 			size := int64(0)
 			for _, p := range v.Parts {

@@ -73,8 +73,10 @@ func transferTable(list *pb.ListTransfersResponse) *clibase.Table {
 		if one.Background {
 			why = strings.TrimSuffix("background transfer; "+why, "; ")
 		}
-		t.AddRow(clibase.PlainCell(what), clibase.PlainCell(v.NodeName), clibase.PlainCell(from), clibase.PlainCell(done), clibase.PlainCell(size),
-			clibase.PlainCell(humanize.CompactBytes(one.Rate)+"/s"), clibase.PlainCell(wire), clibase.PlainCell(formatTransferETA(one)), clibase.PlainCell(why))
+		t.AddRow(clibase.PlainCell(what), clibase.PlainCell(v.NodeName), clibase.PlainCell(from), clibase.PlainCell(done),
+			clibase.PlainCell(size),
+			clibase.PlainCell(humanize.CompactBytes(one.Rate)+"/s"), clibase.PlainCell(wire), clibase.PlainCell(formatTransferETA(one)),
+			clibase.PlainCell(why))
 	}
 	return t
 }

@@ -25,7 +25,8 @@ const volumeExample = "  llmos volume create mlflow --size 20Gi\n" +
 
 func VolumeCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs", Args: clibase.RequireArgCount(0, 0, "a subcommand"),
+		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs",
+		Args: clibase.RequireArgCount(0, 0, "a subcommand"),
 		Long: `Manage volumes. A volume is a directory that one task at a time can change. When the task ends, llmos
 stores the changes on two nodes, and the next task gets the files on any node.
 
@@ -168,7 +169,8 @@ terminal, the command asks for confirmation.`,
 
 // withVolume calls do with a volume and the index of the state that it is from. Unlike WithSession, it sets
 // no time limit for do.
-func withVolume(a *clibase.App, cmd *cobra.Command, f *volumeFlags, name string, do func(*clibase.Session, *pb.VolumeView, uint64) error) error {
+func withVolume(a *clibase.App, cmd *cobra.Command, f *volumeFlags, name string,
+	do func(*clibase.Session, *pb.VolumeView, uint64) error) error {
 	s, err := a.OpenSession(cmd.Context(), &f.conn)
 	if err != nil {
 		return err
@@ -190,7 +192,8 @@ const (
 
 // getStoredVolume returns a volume. If the volume's task is being stopped or has just ended, it waits for
 // the task's changes.
-func getStoredVolume(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
+func getStoredVolume(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, name,
+	queue string) (*pb.VolumeView, uint64, error) {
 	start := time.Now()
 	delay := backoff.New(minVolumePollDelay, maxVolumePollDelay)
 	for isAnnounced := false; ; {

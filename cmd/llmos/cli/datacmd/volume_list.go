@@ -23,7 +23,8 @@ const volumePageSize = 1000
 func volumeListCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List volumes, or show the versions of one volume", Args: clibase.RequireArgCount(0, 1, "at most one volume"),
+		Use: "ls [NAME]", Short: "List volumes, or show the versions of one volume",
+		Args: clibase.RequireArgCount(0, 1, "at most one volume"),
 		Long: `List the volumes that you can see. With a name or an ID, show the volume's status and its stored versions.
 
 The used space is that of the last stored version, and does not include the changes of a running task.`,
@@ -82,7 +83,8 @@ func showVolumes(a *clibase.App, all []*pb.VolumeView) {
 	_, _ = fmt.Fprintln(w, "NAME\tQUEUE\tOWNER\tACCESS\tUSED\tLIMIT\tSTORED\tSTATUS\tID")
 	for _, view := range all {
 		v, d := view.Volume, view.Volume.Definition
-		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, clibase.SanitizeLine(d.Queue), clibase.SanitizeLine(view.OwnerName),
+		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, clibase.SanitizeLine(d.Queue),
+			clibase.SanitizeLine(view.OwnerName),
 			volumeAccess(d),
 			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), formatStoredTime(a, v.StoredMs), formatVolumeStatus(view), d.Id)
 	}

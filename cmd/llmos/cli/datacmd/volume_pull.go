@@ -36,7 +36,8 @@ type pulledVolume struct {
 func volumePullCommand(a *clibase.App) *cobra.Command {
 	var f volumeFlags
 	cmd := &cobra.Command{
-		Use: "pull NAME [DIR]", Short: "Download the files of a volume", Args: clibase.RequireArgCount(1, 2, "a volume and an optional directory"),
+		Use: "pull NAME [DIR]", Short: "Download the files of a volume",
+		Args: clibase.RequireArgCount(1, 2, "a volume and an optional directory"),
 		Long: `Download the files of a volume into the new directory DIR, which defaults to the volume's name. The
 directory appears only after the download is complete.
 

@@ -62,13 +62,15 @@ have reconnected first, because they report the files that the backup lacks.`,
 	return cmd
 }
 
-func (f *volumeRecoverFlags) call(ctx context.Context, s *clibase.Session, req *pb.RecoverVolumeRequest) (*pb.RecoverVolumeResponse, error) {
+func (f *volumeRecoverFlags) call(ctx context.Context, s *clibase.Session,
+	req *pb.RecoverVolumeRequest) (*pb.RecoverVolumeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
 	return s.RecoverVolume(ctx, req)
 }
 
-func (f *volumeRecoverFlags) apply(ctx context.Context, s *clibase.Session, planned *pb.RecoverVolumeResponse) (*pb.RecoverVolumeResponse, error) {
+func (f *volumeRecoverFlags) apply(ctx context.Context, s *clibase.Session,
+	planned *pb.RecoverVolumeResponse) (*pb.RecoverVolumeResponse, error) {
 	return f.call(ctx, s, &pb.RecoverVolumeRequest{Name: planned.Volume.Volume.Definition.Id, Confirm: planned.Plan})
 }
 
@@ -104,7 +106,8 @@ func describeRecovery(a *clibase.App, r *pb.RecoverVolumeResponse, verb string) 
 	text := fmt.Sprintf("volume %s %s with ", v.Definition.Name, verb)
 	switch {
 	case v.Writer != nil && !plan.DiscardsChanges:
-		return text + fmt.Sprintf("the files of job %s on node %s", clibase.SanitizeLine(v.Writer.JobId), clibase.SanitizeLine(r.Volume.NodeName))
+		return text +
+			fmt.Sprintf("the files of job %s on node %s", clibase.SanitizeLine(v.Writer.JobId), clibase.SanitizeLine(r.Volume.NodeName))
 	case plan.Version == 0:
 		text += "an empty directory, because no stored version is available"
 	default:

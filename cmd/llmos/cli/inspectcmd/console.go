@@ -28,7 +28,8 @@ its port over SSH:
 // ConsoleCommand returns the `llmos console` command.
 func ConsoleCommand(a *clibase.App) *cobra.Command {
 	listen, readOnly := "", false
-	cmd := &cobra.Command{Use: "console", Short: "Open the web console", Long: consoleLong, Args: clibase.RequireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "console", Short: "Open the web console", Long: consoleLong,
+		Args:    clibase.RequireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console\n  llmos console --read-only"}
 	var c clibase.ConnectionFlags
 	c.AddFlags(cmd)

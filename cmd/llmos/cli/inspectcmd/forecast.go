@@ -59,7 +59,8 @@ func ForecastCommand(a *clibase.App) *cobra.Command {
 			case o.example:
 				return runForecastExample(a, &o)
 			case len(args) == 0:
-				return clibase.InvalidInputf("no job was specified").Hint("%s", "specify a job, or see an example with: llmos forecast --example")
+				return clibase.InvalidInputf("no job was specified").
+					Hint("%s", "specify a job, or see an example with: llmos forecast --example")
 			case o.ahead < 0:
 				return clibase.InvalidInputf("invalid --ahead %s: must not be negative", o.ahead).Hint("specify how far past the last sample to predict, such as --ahead 2h")
 			case o.samples == "":
@@ -153,7 +154,8 @@ func runJobForecast(ctx context.Context, a *clibase.App, job string, source samp
 
 func showForecast(a *clibase.App, job string, all []*resourceForecast) {
 	t := a.StdoutColorizer()
-	table := &clibase.Table{Header: []string{"RESOURCE", "SAMPLES", "AT T=0", "PER HOUR", "SURE", "PHASE", "NOW", "AT", "EXPECTED", "AT MOST"},
+	table := &clibase.Table{Header: []string{"RESOURCE", "SAMPLES", "AT T=0", "PER HOUR", "SURE", "PHASE", "NOW", "AT", "EXPECTED",
+		"AT MOST"},
 		RightAligned: map[int]bool{1: true, 2: true, 3: true, 5: true, 6: true, 7: true, 8: true, 9: true}}
 	for _, o := range all {
 		table.AddRow(o.tableRow()...)

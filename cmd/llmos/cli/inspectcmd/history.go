@@ -63,7 +63,8 @@ You can replay the exported file with "llmos simulate --trace".`,
 
 // forEachFinishedJobPage pages through all jobs and calls write with the finished jobs of each
 // page. The timeout applies per page, because the history can span a year.
-func forEachFinishedJobPage(ctx context.Context, s *clibase.Session, timeout time.Duration, write func([]simulate.HistoryRecord) error) error {
+func forEachFinishedJobPage(ctx context.Context, s *clibase.Session, timeout time.Duration,
+	write func([]simulate.HistoryRecord) error) error {
 	req := &pb.ListJobsRequest{All: true}
 	for page, err := range client.JobPages(ctx, s.ListJobsWithin(timeout), req) {
 		if err != nil {

@@ -74,11 +74,13 @@ server's certificate, and sends the password without TLS only to a loopback addr
 		var req *pb.SetNotifySettingsRequest
 		switch {
 		case remove && len(args) > 0:
-			return clibase.InvalidInputf("--remove cannot be used with a server").Hint("to remove the SMTP server, run: llmos notify smtp --remove")
+			return clibase.InvalidInputf("--remove cannot be used with a server").
+				Hint("to remove the SMTP server, run: llmos notify smtp --remove")
 		case len(args) > 0:
 			req = &pb.SetNotifySettingsRequest{Smtp: &pb.SMTPServer{Address: args[0], From: from, Username: username}}
 		case from != "" || username != "" || passwordFile != "":
-			return clibase.InvalidInputf("--from, --username and --password-file need a server").Hint("add the server, such as smtp.example.com:587")
+			return clibase.InvalidInputf("--from, --username and --password-file need a server").
+				Hint("add the server, such as smtp.example.com:587")
 		case remove:
 			req = &pb.SetNotifySettingsRequest{RemoveSmtp: true}
 		}

@@ -214,7 +214,8 @@ func jobTable(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string
 			run = id
 		}
 		state := jobview.JobStateName(job)
-		tasks, gpus, progress, where := "-", jobview.FormatJobGPUs(v), jobview.FormatJobProgress(v), jobview.FormatLocationOrReason(v, nodes)
+		tasks, gpus, progress, where := "-", jobview.FormatJobGPUs(v), jobview.FormatJobProgress(v),
+			jobview.FormatLocationOrReason(v, nodes)
 		switch {
 		case jobview.IsService(job):
 			s := jobview.CountReplicaStates(l.Children)
@@ -237,7 +238,8 @@ func jobTable(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string
 			}
 		}
 		t.AddRow(clibase.PlainCell(id), clibase.TableCell{Text: state, Color: clibase.StateColor(state)}, clibase.PlainCell(jobQueueName(job)), clibase.PlainCell(tasks), clibase.PlainCell(gpus),
-			clibase.PlainCell(progress), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(job.GetSubmittedMs()))), clibase.PlainCell(where))
+			clibase.PlainCell(progress), clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(job.GetSubmittedMs()))),
+			clibase.PlainCell(where))
 	}
 	return t
 }

@@ -16,7 +16,8 @@ import (
 )
 
 // downloadWrittenFiles downloads the files of all attempts into the existing directory dest.
-func downloadWrittenFiles(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, files *pb.CollectFilesResponse, dest string) error {
+func downloadWrittenFiles(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, files *pb.CollectFilesResponse,
+	dest string) error {
 	quiet := *a
 	quiet.Out = io.Discard
 	download := func(ref *pb.ArtifactRef, to string) error {

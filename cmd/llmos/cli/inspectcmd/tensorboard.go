@@ -50,7 +50,8 @@ temporary directory. While a job runs, llmos copies new events every 10 seconds.
 		}
 		defer m.s.SaveAndClose()
 		if m.dir, err = os.MkdirTemp("", "llmos-tensorboard-"); err != nil {
-			return clibase.InvalidInputf("cannot create a temporary directory: %w", err).Hint("set TMPDIR to a directory that you can write to")
+			return clibase.InvalidInputf("cannot create a temporary directory: %w", err).
+				Hint("set TMPDIR to a directory that you can write to")
 		}
 		defer os.RemoveAll(m.dir)
 		m.timeout = c.Timeout

@@ -213,7 +213,8 @@ func (td *topDashboard) Render(width, height int) string {
 		foot = td.a.StdoutColorizer().Colorize(clibase.ColorRed, "cannot reach the cluster: "+clibase.SanitizeLine(td.refreshErr.Error()))
 	}
 	lines = lines[:min(len(lines), max(height-2, 1))]
-	return strings.Join(lines, "\n") + "\n\n" + td.a.StdoutColorizer().Colorize(clibase.StyleFaint, clibase.TruncateText(foot, max(width, 8)))
+	return strings.Join(lines, "\n") + "\n\n" +
+		td.a.StdoutColorizer().Colorize(clibase.StyleFaint, clibase.TruncateText(foot, max(width, 8)))
 }
 
 // summaryLine returns the header line with cluster-wide totals.
@@ -276,12 +277,14 @@ func (td *topDashboard) nodeTable() *clibase.Table {
 		node, u := n.GetNode(), use(n)
 		state := clibase.EnumDisplayName(node.GetState().String(), "NODE_STATE_")
 		t.AddRow(clibase.PlainCell(cmp.Or(node.GetName(), node.GetId())), clibase.TableCell{Text: state, Color: clibase.StateColor(state)},
-			clibase.PlainCell(clibase.RenderGauge(u.cpuMilli, node.GetCpuMilli())+" "+formatCores(u.cpuMilli)+"/"+clibase.FormatMilli(node.GetCpuMilli())),
+			clibase.PlainCell(clibase.RenderGauge(u.cpuMilli,
+				node.GetCpuMilli())+" "+formatCores(u.cpuMilli)+"/"+clibase.FormatMilli(node.GetCpuMilli())),
 			clibase.PlainCell(clibase.RenderGauge(u.memory, node.GetMemoryBytes())+" "+humanize.CompactBytes(u.memory)+"/"+humanize.CompactBytes(node.GetMemoryBytes())),
 			clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)), clibase.PlainCell(u.disk.formatTotal()), clibase.PlainCell(u.network.formatTotal()), clibase.PlainCell(jobview.FormatNodeGPUs(n)))
 	}
 	if more := len(nodes) - maxTopNodes; more > 0 {
-		t.AddRow(append([]clibase.TableCell{clibase.PlainCell("and " + humanize.Plural(more, "node"))}, make([]clibase.TableCell, len(t.Header)-1)...)...)
+		t.AddRow(append([]clibase.TableCell{clibase.PlainCell("and " + humanize.Plural(more, "node"))},
+			make([]clibase.TableCell, len(t.Header)-1)...)...)
 	}
 	return t
 }

@@ -25,7 +25,8 @@ func renderSparkline(values []float64) string {
 
 // jobTable returns the table of jobs. If marked is true, the selected job has a marker.
 func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *clibase.Table {
-	t := &clibase.Table{Header: []string{"JOB", "STATE", "TASKS", "CPU", "MEM", "GPU", "GPU MEM", "DISK/s", "NET/s", "BUSY", "PROGRESS", "WHY"},
+	t := &clibase.Table{Header: []string{"JOB", "STATE", "TASKS", "CPU", "MEM", "GPU", "GPU MEM", "DISK/s", "NET/s", "BUSY", "PROGRESS",
+		"WHY"},
 		OptionalColumns: []int{9, 2, 6, 7, 8}}
 	for i, v := range jobs {
 		job, u := v.GetJob(), sumJobUsage(v)
@@ -50,14 +51,17 @@ func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *clibase.Table
 			state, running, all = l.ServiceStateName(s), s.Ready, int(job.GetServing().GetReplicas())
 			progress, why = jobview.FormatRequestRate(v.GetService()), l.FormatServiceStatus(s)
 		}
-		cells := []clibase.TableCell{clibase.PlainCell(id), {Text: state, Color: clibase.StateColor(state)}, clibase.PlainCell(fmt.Sprintf("%d/%d", running, all))}
+		cells := []clibase.TableCell{clibase.PlainCell(id), {Text: state, Color: clibase.StateColor(state)},
+			clibase.PlainCell(fmt.Sprintf("%d/%d", running, all))}
 		if len(v.Progress) == 0 {
-			cells = append(cells, clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"))
+			cells = append(cells, clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"), clibase.PlainCell("-"),
+				clibase.PlainCell("-"), clibase.PlainCell("-"))
 		} else {
 			cells = append(cells, clibase.PlainCell(formatCores(u.cpuMilli)), clibase.PlainCell(clibase.FormatMeasuredSize(u.memory)), clibase.PlainCell(u.formatGPUUtilization()), clibase.PlainCell(clibase.FormatMeasuredSize(u.gpuMemory)),
 				clibase.PlainCell(u.disk.formatTotal()), clibase.PlainCell(u.network.formatTotal()))
 		}
-		t.AddRow(append(cells, clibase.PlainCell(renderSparkline(td.history[job.GetId()])), clibase.PlainCell(progress), clibase.PlainCell(why))...)
+		t.AddRow(append(cells, clibase.PlainCell(renderSparkline(td.history[job.GetId()])), clibase.PlainCell(progress),
+			clibase.PlainCell(why))...)
 	}
 	return t
 }

@@ -28,7 +28,8 @@ func WhyCommand(a *clibase.App) *cobra.Command {
 	var f clibase.OutputFormat
 	var verbose bool
 	cmd := &cobra.Command{
-		Use: "why JOB", Short: "Explain why a job is pending, running or finished", Args: clibase.RequireArgCount(1, 1, "the ID or name of one job"),
+		Use: "why JOB", Short: "Explain why a job is pending, running or finished",
+		Args: clibase.RequireArgCount(1, 1, "the ID or name of one job"),
 		Long: `Explain why a job is in its current state.
 
 For a pending job, the command shows the main reason, the expected start time, and the changes that

@@ -21,7 +21,8 @@ type envFileFlag struct {
 func (f *envFileFlag) read(a *clibase.App) error {
 	f.variables = map[string]string{}
 	for _, name := range f.names {
-		file := clibase.InputFile{Name: name, Description: "environment file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint}
+		file := clibase.InputFile{Name: name, Description: "environment file", MaxBytes: jobspec.MaxFileBytes,
+			NotFoundHint: clibase.RelativePathHint}
 		text, err := a.ReadInputFile(context.Background(), file)
 		if err != nil {
 			return err

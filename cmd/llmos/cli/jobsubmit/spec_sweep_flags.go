@@ -44,7 +44,8 @@ func (s *sweepFlags) loadParameterFile(ctx context.Context, a *clibase.App, set 
 	if !set.Changed("param-file") {
 		return nil
 	}
-	from := clibase.InputFile{Name: s.file, Description: "parameter file", MaxBytes: jobspec.MaxFileBytes, NotFoundHint: clibase.RelativePathHint}
+	from := clibase.InputFile{Name: s.file, Description: "parameter file", MaxBytes: jobspec.MaxFileBytes,
+		NotFoundHint: clibase.RelativePathHint}
 	text, err := a.ReadInputFile(ctx, from)
 	if err != nil {
 		return err
@@ -60,7 +61,8 @@ func parameterFileReader(ctx context.Context) jobspec.ReadFileFunc {
 	return func(path string) ([]byte, error) {
 		text, err := open.ReadFile(ctx, filepath.Clean(path), jobspec.MaxFileBytes)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, clibase.InvalidInputf("the file does not exist").Hint("check the path; a relative path starts from the job file's directory")
+			return nil, clibase.InvalidInputf("the file does not exist").
+				Hint("check the path; a relative path starts from the job file's directory")
 		}
 		return text, err
 	}

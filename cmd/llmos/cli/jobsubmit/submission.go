@@ -104,7 +104,8 @@ func loadJobFile(ctx context.Context, a *clibase.App, set ChangedFlags, flags *S
 		return nil, err
 	}
 	if bytes.HasPrefix(src, []byte("#!")) && slurm.HasDirectives(string(src)) {
-		return nil, clibase.InvalidInputf("%s is a Slurm script, not a job file", name).Hint("to submit the script, run: llmos sbatch %s", name)
+		return nil, clibase.InvalidInputf("%s is a Slurm script, not a job file", name).
+			Hint("to submit the script, run: llmos sbatch %s", name)
 	}
 	path, err := a.ResolveJobFilePath(name)
 	if err != nil {

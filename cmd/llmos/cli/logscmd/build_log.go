@@ -69,7 +69,8 @@ func reportBuildProgress(ctx context.Context, a *clibase.App, s *clibase.Session
 			mu.Lock()
 			current := status
 			mu.Unlock()
-			isNew := clibase.MaskDigits(current) != clibase.MaskDigits(printed) || current != printed && time.Since(printedAt) >= clibase.PlainProgressInterval
+			isNew := clibase.MaskDigits(current) != clibase.MaskDigits(printed) || current != printed &&
+				time.Since(printedAt) >= clibase.PlainProgressInterval
 			if current != "" && current == previous && isNew {
 				a.Eprintf("%s\n", current)
 				printed, printedAt = current, time.Now()

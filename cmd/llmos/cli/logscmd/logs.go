@@ -55,7 +55,8 @@ func LogsCommand(a *clibase.App) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case req.Rank < AllRanks:
-				return clibase.InvalidInputf("invalid --rank %d: must be -1 or greater", req.Rank).Hint("ranks start at 0; use -1 for all ranks")
+				return clibase.InvalidInputf("invalid --rank %d: must be -1 or greater", req.Rank).
+					Hint("ranks start at 0; use -1 for all ranks")
 			case req.TailLines < 0:
 				return clibase.InvalidInputf("invalid --tail %d: must not be negative", req.TailLines)
 			}
@@ -108,7 +109,8 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 	array := view.GetJob().GetSpec().GetArray()
 	switch {
 	case failed && array == nil:
-		return clibase.InvalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).Hint("omit --failed")
+		return clibase.InvalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).
+			Hint("omit --failed")
 	case jobview.IsService(view.GetJob()):
 		return printServiceLogs(ctx, a, s, view, req, asJSON)
 	case asJSON && array != nil:
@@ -146,14 +148,16 @@ func runLogs(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, req
 		return s.DiagnoseError(err)
 	}
 	if code := jobview.JobExitCode(view.GetJob()); code != clibase.ExitOK {
-		a.Eprintf("llmos: %s %s: %s\n", req.JobId, clibase.EnumDisplayName(view.GetJob().GetState().String(), "JOB_STATE_"), view.GetJob().GetReason())
+		a.Eprintf("llmos: %s %s: %s\n", req.JobId, clibase.EnumDisplayName(view.GetJob().GetState().String(), "JOB_STATE_"),
+			view.GetJob().GetReason())
 		return clibase.ExitStatus(code)
 	}
 	return nil
 }
 
 // printLogsOrExplainEmpty prints a job's logs, or explains why the logs are empty.
-func printLogsOrExplainEmpty(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON, raw bool) error {
+func printLogsOrExplainEmpty(ctx context.Context, a *clibase.App, s *clibase.Session, job *pb.Job, req *pb.ReadLogsRequest, labels, asJSON,
+	raw bool) error {
 	first := req.Epoch == 0 && len(req.Offsets) == 0 && job.GetEpoch() == 0
 	if req.Follow && first && job.GetState() == pb.JobState_JOB_STATE_PENDING {
 		explainEmptyLog(ctx, a, s, job, AllRanks)
@@ -166,7 +170,8 @@ func printLogsOrExplainEmpty(ctx context.Context, a *clibase.App, s *clibase.Ses
 }
 
 // printJobLogs prints a job's logs and reports whether the logs were empty.
-func printJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.ReadLogsRequest, labels, asJSON, raw bool) (nothing bool, err error) {
+func printJobLogs(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.ReadLogsRequest, labels, asJSON,
+	raw bool) (nothing bool, err error) {
 	var p logPrinter = logview.NewJSONPrinter(a.Out, a.Now, req)
 	if !asJSON {
 		v := NewLogView(a, labels, req.Follow, raw)

@@ -33,7 +33,8 @@ func printArrayLogs(ctx context.Context, a *clibase.App, s *clibase.Session, job
 }
 
 // readArrayLogs streams the logs of the selected array indices to v.
-func readArrayLogs(ctx context.Context, s *clibase.Session, job *pb.Job, which indices.Set, req *pb.ReadLogsRequest, v *logview.TextPrinter) error {
+func readArrayLogs(ctx context.Context, s *clibase.Session, job *pb.Job, which indices.Set, req *pb.ReadLogsRequest,
+	v *logview.TextPrinter) error {
 	return s.ReadCopies(ctx, job.GetId(), which, req, func(n int32, c *pb.LogChunk) error {
 		of := fmt.Sprintf("%d.", n)
 		if c == nil {

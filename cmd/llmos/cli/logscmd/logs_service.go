@@ -27,7 +27,8 @@ type replicaLogReader struct {
 
 // printServiceLogs prints the logs of a service's replicas. With req.Follow, it also follows
 // new replicas until the service ends.
-func printServiceLogs(ctx context.Context, a *clibase.App, s *clibase.Session, view *pb.JobView, req *pb.ReadLogsRequest, asJSON bool) error {
+func printServiceLogs(ctx context.Context, a *clibase.App, s *clibase.Session, view *pb.JobView, req *pb.ReadLogsRequest,
+	asJSON bool) error {
 	id := view.GetJob().GetId()
 	switch {
 	case asJSON:

@@ -63,7 +63,8 @@ func (f *jobStatusFormatter) Observe(v *pb.JobView, now time.Time) []string {
 	if att := v.Attempt; att.GetCause() != "" && att.Cause != f.cause && !job.StopRequested {
 		f.cause = att.Cause
 		if !client.Finished(job.State) {
-			addMessage("attempt %d ended: %s", compat.AttemptNumber(job, att.Epoch), clibase.SanitizeLine(appendGangStoppedNote(att.Cause, v)))
+			addMessage("attempt %d ended: %s", compat.AttemptNumber(job, att.Epoch),
+				clibase.SanitizeLine(appendGangStoppedNote(att.Cause, v)))
 		}
 	}
 	f.trackPendingReason(v, now)
@@ -205,7 +206,8 @@ func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 		}
 		return clibase.TruncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
 	case job.State == pb.JobState_JOB_STATE_STOPPING:
-		return clibase.TruncateText(fmt.Sprintf("%s %s %s stopping, %d of %d tasks still running", spin, job.Id, waited, running, all), width)
+		return clibase.TruncateText(fmt.Sprintf("%s %s %s stopping, %d of %d tasks still running", spin, job.Id, waited, running, all),
+			width)
 	case p == nil:
 		return clibase.TruncateText(fmt.Sprintf("%s %s %s %d of %d tasks running", spin, job.Id, waited, running, all), width)
 	case p.Steps <= 0:
@@ -213,7 +215,8 @@ func (f *jobStatusFormatter) StatusLine(now time.Time, width int) string {
 	}
 	done := int(clibase.ProgressBarWidth * min(max(p.Step, 0), p.Steps) / p.Steps)
 	head := fmt.Sprintf("%s %3d%%  ", job.Id, 100*min(max(p.Step, 0), p.Steps)/p.Steps)
-	tail := clibase.TruncateText("  "+strings.Join(f.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-clibase.ProgressBarWidth, 1))
+	tail := clibase.TruncateText("  "+strings.Join(f.progressFields(p, now), "  "),
+		max(width-utf8.RuneCountInString(head)-clibase.ProgressBarWidth, 1))
 	return head + f.colors.Colorize(clibase.ColorGreen, strings.Repeat("━", done)) + f.colors.Colorize(clibase.StyleFaint, strings.Repeat("─", clibase.ProgressBarWidth-done)) + tail
 }
 

@@ -133,7 +133,8 @@ func removeJobs(ctx context.Context, a *clibase.App, s *clibase.Session, f *remo
 }
 
 // deleteJobs calls DeleteJobs in batches. After an error, it returns the results of the earlier batches.
-func (f *removeFlags) deleteJobs(ctx context.Context, s *clibase.Session, names []string, dryRun bool) (results []*pb.JobDeletion, _ error) {
+func (f *removeFlags) deleteJobs(ctx context.Context, s *clibase.Session, names []string,
+	dryRun bool) (results []*pb.JobDeletion, _ error) {
 	for batch := range slices.Chunk(names, limits.JobsPerDelete) {
 		ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 		resp, err := s.DeleteJobs(ctx, &pb.DeleteJobsRequest{JobIds: batch, DryRun: dryRun})

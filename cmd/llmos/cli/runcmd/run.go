@@ -174,7 +174,8 @@ func (r *RunFlags) validateWaitFlags(b *jobsubmit.Submission) error {
 	return nil
 }
 
-func SubmitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, requestID string, spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
+func SubmitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, requestID string,
+	spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: requestID, Spec: spec})

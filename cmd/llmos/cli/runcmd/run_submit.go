@@ -92,7 +92,8 @@ func printSubmitResult(a *clibase.App, r *RunFlags, spec *pb.JobSpec, resp *pb.S
 }
 
 // waitForSubmittedJobs waits for all jobs to finish and returns the first nonzero exit status.
-func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, b *jobsubmit.Submission, ids []string) error {
+func waitForSubmittedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, b *jobsubmit.Submission,
+	ids []string) error {
 	if r.follow || r.output.JSON {
 		a.FollowOutput(ctx, r.follow)
 	}

@@ -76,7 +76,8 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 	if one {
 		n, err := strconv.ParseUint(number, 10, 31)
 		if err != nil || job == "" {
-			return "", clibase.InvalidInputf("invalid task %s", fault.Quoted(target)).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
+			return "", clibase.InvalidInputf("invalid task %s", fault.Quoted(target)).
+				Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
 		}
 		rank := int32(n)
 		req.Rank = &rank

@@ -93,7 +93,8 @@ func (f *stopFlags) validate(cmd *cobra.Command, args []string) error {
 	case len(f.labels) > 0:
 		return joblabels.Validate(f.labels, "--label")
 	case f.output.JSON && len(args) > 1:
-		return clibase.InvalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
+		return clibase.InvalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).
+			Hint("stop the jobs one at a time")
 	}
 	return cmdutil.RejectFlags(cmd.Flags(), "without --label", "remove the flag", "user")
 }

@@ -226,7 +226,8 @@ func (w *jobWaiter) reportResult(asJSON, follow bool) error {
 	w.A.Eprintf("%s\n", w.status.summaryLine())
 	code := jobview.JobExitCode(job)
 	if code != clibase.ExitOK && !follow && (job.GetEpoch() > 0 || len(jobspec.EnvironmentBuilds(job.GetSpec())) > 0) {
-		w.A.Eprintf("%s to see the job's output, run: llmos logs %s\n", w.A.StderrColorizer().Colorize(clibase.StyleFaint, "hint:"), job.GetId())
+		w.A.Eprintf("%s to see the job's output, run: llmos logs %s\n", w.A.StderrColorizer().Colorize(clibase.StyleFaint, "hint:"),
+			job.GetId())
 	}
 	if asJSON {
 		if err := w.A.PrintJSON(w.status.last); err != nil {

@@ -230,7 +230,8 @@ type batchResultJSON struct {
 }
 
 // reportBatchResult prints the outcome of a batch and returns the error that sets the exit code.
-func reportBatchResult(ctx context.Context, a *clibase.App, o *batchFlags, t *batchProgress, cfg batch.Config, at batch.Progress, err error) error {
+func reportBatchResult(ctx context.Context, a *clibase.App, o *batchFlags, t *batchProgress, cfg batch.Config, at batch.Progress,
+	err error) error {
 	var bad *batch.InputErrors
 	switch {
 	case errors.As(err, &bad):
@@ -271,7 +272,8 @@ func (b *batchProgress) summaryLine(p batch.Progress, now time.Time) string {
 	}
 	text += " in " + clibase.FormatDuration(now.Sub(b.startTime))
 	if p.PromptTokens+p.CompletionTokens > 0 {
-		text += fmt.Sprintf(", using %s prompt tokens and %s completion tokens", clibase.FormatCount(p.PromptTokens), clibase.FormatCount(p.CompletionTokens))
+		text += fmt.Sprintf(", using %s prompt tokens and %s completion tokens", clibase.FormatCount(p.PromptTokens),
+			clibase.FormatCount(p.CompletionTokens))
 	}
 	return text
 }

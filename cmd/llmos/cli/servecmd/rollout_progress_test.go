@@ -25,10 +25,14 @@ func TestServiceRolloutPrintsProgress(t *testing.T) {
 	}{
 		{"two replicas, one of which waits", []*pb.JobView{
 			clitest.ServiceView(2),
-			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobPending, false, ""), clitest.ReplicaView(1, clitest.JobPending, false, "no node has a free device")),
-			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, false, ""), clitest.ReplicaView(1, clitest.JobPending, false, "no node has a free device")),
-			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""), clitest.ReplicaView(1, clitest.JobRunning, false, "its probes fail")),
-			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""), clitest.ReplicaView(1, clitest.JobRunning, true, "")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobPending, false, ""),
+				clitest.ReplicaView(1, clitest.JobPending, false, "no node has a free device")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, false, ""),
+				clitest.ReplicaView(1, clitest.JobPending, false, "no node has a free device")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""),
+				clitest.ReplicaView(1, clitest.JobRunning, false, "its probes fail")),
+			clitest.ServiceView(2, clitest.ReplicaView(0, clitest.JobRunning, true, ""),
+				clitest.ReplicaView(1, clitest.JobRunning, true, "")),
 		}},
 		{"it sleeps", []*pb.JobView{clitest.ServiceView(0)}},
 		{"a canary, then a revision that is taken back", []*pb.JobView{canary, back}},

@@ -161,7 +161,8 @@ func runServe(a *clibase.App, cmd *cobra.Command, o *serveFlags, args []string) 
 // deployServiceRevision submits a new revision, waits for the rollout and prints the service's
 // endpoints. shown is the spec to display, which keeps the default replica count that the submitted
 // spec omits.
-func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *jobsubmit.Submission, shown *pb.JobSpec) error {
+func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *jobsubmit.Submission,
+	shown *pb.JobSpec) error {
 	callCtx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
 	gap, err := serviceupdate.PredictDowntime(callCtx, s, b.Specs[0].Name, b.Specs[0])
@@ -200,7 +201,8 @@ func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Sessi
 	return showServiceEndpoints(ctx, a, s, o, shown, out)
 }
 
-func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, b *jobsubmit.Submission) (*pb.SubmitJobResponse, error) {
+func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags,
+	b *jobsubmit.Submission) (*pb.SubmitJobResponse, error) {
 	spec := b.Specs[0]
 	if o.requestID == "" {
 		o.requestID = clibase.NewRequestID()
@@ -225,7 +227,8 @@ var ErrServiceReady = errors.New("the service is ready")
 
 // WaitForServiceReady waits for the rollout to complete and copies the actual replica range into
 // shown and the replica counts into out. An interrupt ends the wait, but not the rollout.
-func WaitForServiceReady(ctx context.Context, a *clibase.App, s *clibase.Session, shown *pb.JobSpec, resp *pb.SubmitJobResponse, out *ServiceEndpoints) error {
+func WaitForServiceReady(ctx context.Context, a *clibase.App, s *clibase.Session, shown *pb.JobSpec, resp *pb.SubmitJobResponse,
+	out *ServiceEndpoints) error {
 	u := &RolloutStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
 	w := &clibase.StatusPrinter{A: a, Formatter: u, UseStatusLine: a.ErrTTY}
 	stopDrawing := w.StartRedrawLoop()
@@ -286,7 +289,8 @@ type ServiceEndpoints struct {
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
-func showServiceEndpoints(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, spec *pb.JobSpec, out ServiceEndpoints) error {
+func showServiceEndpoints(ctx context.Context, a *clibase.App, s *clibase.Session, o *serveFlags, spec *pb.JobSpec,
+	out ServiceEndpoints) error {
 	ctx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
 	defer cancel()
 	out.Models = spec.GetService().GetModels()

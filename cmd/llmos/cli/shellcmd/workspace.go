@@ -204,7 +204,8 @@ func joinWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, job *
 }
 
 // specForExistingWorkspace returns the spec of the workspace's last job, modified by the flags.
-func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags, v *pb.Volume) (*pb.JobSpec, error) {
+func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags,
+	v *pb.Volume) (*pb.JobSpec, error) {
 	name := v.Definition.Name
 	flags := cmd.Flags()
 	err := cmdutil.RejectFlags(flags, "with an existing workspace, which keeps its code and packages",
@@ -249,7 +250,8 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 }
 
 func errHomeVolumeFlag(name string) error {
-	return clibase.InvalidInputf("--volume cannot change the home directory of workspace %s", name).Hint("use --volume only for other volumes")
+	return clibase.InvalidInputf("--volume cannot change the home directory of workspace %s", name).
+		Hint("use --volume only for other volumes")
 }
 
 // dropMissingInputs removes the inputs and volumes that no longer exist, so that the workspace can always

@@ -30,7 +30,8 @@ const defaultProjectDir = "project"
 
 // createWorkspace uploads the current directory, and returns the spec of the workspace's first job. It
 // creates the workspace's volume, unless a task has already used existing, which may be nil.
-func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags, name string, existing *pb.Volume) (*pb.JobSpec, error) {
+func createWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Session, f *workspaceFlags, name string,
+	existing *pb.Volume) (*pb.JobSpec, error) {
 	limit, err := datacmd.ParseVolumeSize(f.size)
 	if err != nil {
 		return nil, err
