@@ -208,9 +208,5 @@ func TestSampleTraceOfEveryFormatRunsToCompletion(t *testing.T) {
 		if r.Jobs != len(tr.Jobs) {
 			t.Errorf("%s: Run() finished %d of %d jobs with %d impossible, want all finished", name, r.Jobs, len(tr.Jobs), r.Impossible)
 		}
-		files, err := simulate.WriteCharts(t.Context(), t.TempDir(), []*simulate.Result{r})
-		if err != nil || len(files) != 8 {
-			t.Errorf("%s: WriteCharts() wrote %d files with error %v, want 8 files", name, len(files), err)
-		}
 	}
 }

@@ -169,7 +169,7 @@ func (sr *statsRecorder) recordAttemptEnd(r *attempt) {
 		sr.bars = append(sr.bars, GanttBar{Row: d.row, From: r.started, To: sr.now, User: sr.users[j.user], Job: j.trace.Name})
 	}
 	if len(sr.bars) > maxRecordedBars {
-		sr.bars = keepEveryOther(sr.bars)
+		sr.bars = KeepEveryOther(sr.bars)
 	}
 }
 
@@ -205,12 +205,12 @@ func (sr *statsRecorder) recordLoadSample() {
 	}
 	sr.load = append(sr.load, p)
 	if len(sr.load) > 2*maxLoadSamples {
-		sr.load = keepEveryOther(sr.load)
+		sr.load = KeepEveryOther(sr.load)
 	}
 }
 
-// keepEveryOther drops every second element of v, in place.
-func keepEveryOther[T any](v []T) []T {
+// KeepEveryOther drops every second element of v, in place.
+func KeepEveryOther[T any](v []T) []T {
 	out := v[:0]
 	for i := 0; i < len(v); i += 2 {
 		out = append(out, v[i])

@@ -24,7 +24,7 @@ import (
 	"strings"
 	"syscall"
 
-	"llmos/server/plot"
+	"llmos/cmd/llmos/plot"
 	"llmos/test/harness/rig/wires"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/plot"
+	"llmos/cmd/llmos/plot"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )

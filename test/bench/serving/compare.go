@@ -3,7 +3,7 @@ package main
 import (
 	"fmt"
 
-	"llmos/server/plot"
+	"llmos/cmd/llmos/plot"
 )
 
 // comparePolicies runs scenario s under every routing policy and prints one row per policy.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/plot"
+	"llmos/cmd/llmos/plot"
 )
 
 // service configures one simulated day of a service.

@@ -13,6 +13,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/daemon/daemonutil"
+	"llmos/cmd/llmos/plot"
 	"llmos/proto/util/humanize"
 	"llmos/proto/util/textfile/open"
 	"llmos/server/simulate"
@@ -103,7 +104,7 @@ func runSimulation(ctx context.Context, a *clibase.App, s *simulateFlags) error 
 		return nil
 	}
 	a.Eprintf("creating charts ...\n")
-	files, err := simulate.WriteCharts(ctx, s.out, results)
+	files, err := plot.WriteSimulationCharts(ctx, s.out, results)
 	if err != nil {
 		return err
 	}

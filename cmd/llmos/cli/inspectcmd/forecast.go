@@ -14,8 +14,8 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/display"
+	"llmos/cmd/llmos/plot"
 	"llmos/proto/util/humanize"
-	"llmos/server/plot"
 	"llmos/server/usageforecast"
 )
 

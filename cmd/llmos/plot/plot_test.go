@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"llmos/server/plot"
+	"llmos/cmd/llmos/plot"
 )
 
 // chartOutputDir returns the directory for the charts that the tests draw. Set PLOT_OUT to keep the

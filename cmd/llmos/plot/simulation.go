@@ -1,20 +1,20 @@
-package simulate
+package plot
 
 import (
 	"context"
 	"fmt"
 	"path/filepath"
 
-	"llmos/server/plot"
+	"llmos/server/simulate"
 )
 
-// WriteCharts writes charts that compare several policies on one trace: utilization and pending
+// WriteSimulationCharts writes charts that compare several policies on one trace: utilization and pending
 // jobs over time, the distribution of completion times, and one Gantt chart per policy. Each chart
 // is written as SVG and PNG into dir, which must exist. It returns the paths of the files.
-func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, error) {
-	var used, waiting, jct []plot.Series
+func WriteSimulationCharts(ctx context.Context, dir string, results []*simulate.Result) ([]string, error) {
+	var used, waiting, jct []Series
 	for _, r := range results {
-		u, q := plot.Series{Name: r.Policy}, plot.Series{Name: r.Policy}
+		u, q := Series{Name: r.Policy}, Series{Name: r.Policy}
 		for _, p := range r.Load {
 			u.X, q.X = append(u.X, p.At.Hours()), append(q.X, p.At.Hours())
 			u.Y, q.Y = append(u.Y, 100*p.Busy/float64(max(1, r.Devices))), append(q.Y, float64(p.Pending))
@@ -24,7 +24,7 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 			hours[i] = (e.Finish - e.Submit).Hours()
 		}
 		used, waiting = append(used, u), append(waiting, q)
-		jct = append(jct, plot.Series{Name: r.Policy, Y: hours})
+		jct = append(jct, Series{Name: r.Policy, Y: hours})
 	}
 	var files []string
 	draw := func(name string, paint func(file string) error) error {
@@ -40,14 +40,14 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 		}
 		return nil
 	}
-	if err := draw("utilisation", func(f string) error { return plot.WriteStepChart("Devices in use", "% of devices", used, f) }); err != nil {
+	if err := draw("utilisation", func(f string) error { return WriteStepChart("Devices in use", "% of devices", used, f) }); err != nil {
 		return files, err
 	}
-	if err := draw("waiting", func(f string) error { return plot.WriteStepChart("Pending jobs", "jobs", waiting, f) }); err != nil {
+	if err := draw("waiting", func(f string) error { return WriteStepChart("Pending jobs", "jobs", waiting, f) }); err != nil {
 		return files, err
 	}
 	if err := draw("completion", func(f string) error {
-		return plot.WriteCDFChart("Job completion times", "hours from submission to completion", jct, f)
+		return WriteCDFChart("Job completion times", "hours from submission to completion", jct, f)
 	}); err != nil {
 		return files, err
 	}
@@ -55,9 +55,9 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 		if len(r.Bars) == 0 || len(r.Rows) == 0 {
 			continue // no job used a device
 		}
-		rows, bars := r.ganttData()
+		rows, bars := ganttData(r)
 		if err := draw("gantt-"+r.Policy, func(f string) error {
-			return plot.WriteGanttChart("Cluster allocation with policy "+r.Policy, rows, bars, f)
+			return WriteGanttChart("Cluster allocation with policy "+r.Policy, rows, bars, f)
 		}); err != nil {
 			return files, err
 		}
@@ -67,17 +67,17 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 
 // Limits on a Gantt chart. More detail would not be legible on a page.
 const (
-	maxGanttRows = 1200 // above this, a row is a node; nodes above the limit are omitted
-	maxGanttBars = 40_000
+	maxSimulationRows = 1200 // above this, a row is a node; nodes above the limit are omitted
+	maxGanttBars      = 40_000
 )
 
 // ganttData returns the rows and bars to draw, reduced to fit the limits.
-func (r *Result) ganttData() ([]string, []plot.GanttBar) {
+func ganttData(r *simulate.Result) ([]string, []GanttBar) {
 	rows, rowOf := r.Rows, make([]int, len(r.Rows))
 	for i := range rowOf {
 		rowOf[i] = i
 	}
-	if len(rows) > maxGanttRows {
+	if len(rows) > maxSimulationRows {
 		rows = nil
 		for i, name := range r.Rows {
 			if i == 0 || name != r.Rows[i-1] {
@@ -85,12 +85,12 @@ func (r *Result) ganttData() ([]string, []plot.GanttBar) {
 			}
 			rowOf[i] = len(rows) - 1
 		}
-		rows = rows[:min(len(rows), maxGanttRows)]
+		rows = rows[:min(len(rows), maxSimulationRows)]
 	}
-	bars := make([]plot.GanttBar, 0, len(r.Bars))
+	bars := make([]GanttBar, 0, len(r.Bars))
 	for _, b := range r.Bars {
 		if rowOf[b.Row] < len(rows) {
-			bars = append(bars, plot.GanttBar{Row: rowOf[b.Row], From: b.From.Hours(), To: b.To.Hours(), Group: b.User, Label: b.Job})
+			bars = append(bars, GanttBar{Row: rowOf[b.Row], From: b.From.Hours(), To: b.To.Hours(), Group: b.User, Label: b.Job})
 		}
 	}
 	for len(bars) > maxGanttBars {
@@ -100,7 +100,7 @@ func (r *Result) ganttData() ([]string, []plot.GanttBar) {
 }
 
 // dropShortBars removes the bars that are shorter than the mean.
-func dropShortBars(bars []plot.GanttBar) []plot.GanttBar {
+func dropShortBars(bars []GanttBar) []GanttBar {
 	sum := 0.0
 	for _, b := range bars {
 		sum += b.To - b.From
@@ -113,7 +113,7 @@ func dropShortBars(bars []plot.GanttBar) []plot.GanttBar {
 		}
 	}
 	if len(out) == len(bars) { // all bars have the same length
-		return keepEveryOther(out)
+		return simulate.KeepEveryOther(out)
 	}
 	return out
 }
