@@ -86,7 +86,7 @@ func Join(run *pb.SiteRun, by Caller, req *pb.JoinRound, nowMS int64) *pb.Fault 
 	}
 	s := run.Sites[at]
 	isSameSession := s.Session == req.Session && s.Epoch == by.Epoch
-	if isSameSession && s.Contribution == nil && s.LeftOutRound > s.MemberRound { // a preemption is not the site's fault
+	if isSameSession && s.LeftOutRound >= s.JoinedRound { // a preemption is not the site's fault
 		s.MissedRounds++
 	}
 	if next := run.NextSnapshot; next != nil && next.Site == s.Index && !IsComplete(next) {
@@ -104,6 +104,7 @@ func Join(run *pb.SiteRun, by Caller, req *pb.JoinRound, nowMS int64) *pb.Fault 
 	s.Epoch = by.Epoch
 	s.Session = req.Session
 	s.GraceMs = req.GraceMs
+	s.JoinedRound = req.Round
 	s.Awaited = true
 	if storesSnapshot(run, s) {
 		run.NextSnapshot = reserve(run, s.Index, run.ClosedRound, run.Settings.Parts+1, req.WeightsSha256)

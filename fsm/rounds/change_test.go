@@ -207,8 +207,9 @@ func TestMissedRoundsOutliveARestart(t *testing.T) {
 	}
 	r.trainUntil(3)
 	r.join(1)
+	FindSite(r.SiteRun, 1).Contribution = nil
 	r.join(1)
-	check("a late contribution and a repeated join", 1)
+	check("a late contribution, a repeated join and a discarded upload", 1)
 
 	r.trainUntil(4)
 	r.join(1, withNewSession)

@@ -471,7 +471,8 @@ type Site struct {
 	WaitedMs      int64                  `protobuf:"varint,12,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`    // Total time from the site's complete contributions to the close of their rounds.
 	SentBytes     int64                  `protobuf:"varint,13,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"` // Total size of the site's contributions to closed rounds.
 	// How often the site has joined again after being left out, since it was last a member. A restart keeps the count.
-	MissedRounds  int32 `protobuf:"varint,14,opt,name=missed_rounds,json=missedRounds,proto3" json:"missed_rounds,omitempty"`
+	MissedRounds  int32  `protobuf:"varint,14,opt,name=missed_rounds,json=missedRounds,proto3" json:"missed_rounds,omitempty"`
+	JoinedRound   uint64 `protobuf:"varint,15,opt,name=joined_round,json=joinedRound,proto3" json:"joined_round,omitempty"` // The last round that the site has joined.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -600,6 +601,13 @@ func (x *Site) GetSentBytes() int64 {
 func (x *Site) GetMissedRounds() int32 {
 	if x != nil {
 		return x.MissedRounds
+	}
+	return 0
+}
+
+func (x *Site) GetJoinedRound() uint64 {
+	if x != nil {
+		return x.JoinedRound
 	}
 	return 0
 }
@@ -1266,7 +1274,7 @@ const file_llmos_v1_sites_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12:\n" +
 	"\rcontributions\x18\x02 \x03(\v2\x14.llmos.v1.SiteUploadR\rcontributions\x12\x1b\n" +
 	"\tclosed_ms\x18\x03 \x01(\x03R\bclosedMs\x12\x1b\n" +
-	"\twaited_ms\x18\x04 \x01(\x03R\bwaitedMs\"\xda\x03\n" +
+	"\twaited_ms\x18\x04 \x01(\x03R\bwaitedMs\"\xfd\x03\n" +
 	"\x04Site\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x05R\x05index\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x14\n" +
@@ -1283,7 +1291,8 @@ const file_llmos_v1_sites_proto_rawDesc = "" +
 	"\twaited_ms\x18\f \x01(\x03R\bwaitedMs\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\r \x01(\x03R\tsentBytes\x12#\n" +
-	"\rmissed_rounds\x18\x0e \x01(\x05R\fmissedRounds\"\xde\x01\n" +
+	"\rmissed_rounds\x18\x0e \x01(\x05R\fmissedRounds\x12!\n" +
+	"\fjoined_round\x18\x0f \x01(\x04R\vjoinedRound\"\xde\x01\n" +
 	"\tJoinRound\x12\x1f\n" +
 	"\asession\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\asession\x12\x14\n" +
 	"\x05round\x18\x02 \x01(\x04R\x05round\x122\n" +
