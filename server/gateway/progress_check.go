@@ -93,7 +93,7 @@ func (g *Gateway) isEngineStuck(r *replica, q progressQuery) bool {
 		return false
 	}
 	path, body := openai.SingleTokenRequest(q.endpoint, q.model, "llmos-check-"+strconv.FormatUint(g.requestCounter.Add(1), 10))
-	_, err = g.askEngine(r, http.MethodPost, path, body, timeout)
+	_, err = g.askEngine(r, http.MethodPost, path, body, engineProgressTimeout) // the token waits behind the engine's prefills
 	return err != nil
 }
 

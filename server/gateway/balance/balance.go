@@ -167,7 +167,7 @@ func (bl *Balancer) Pick(r Request, tried ...string) (Replica, bool) {
 		return Replica{}, false
 	}
 	m := c.best
-	bl.decayRegret()
+	bl.decayEstimates()
 	m.addRequest(&c)
 	m.circuit.recordStart()
 	if bl.policy.PrefixAffinity {

@@ -12,6 +12,8 @@ const (
 	regretWeight = 0.1
 	// regretWindow is the number of picks for each replica after which regret has decayed to 1/e.
 	regretWindow = 20
+	// slowdownWindow is the number of picks for each replica after which an idle replica's slow samples have decayed to 1/e.
+	slowdownWindow = 100
 	// homeBonusTokens makes all gateways start a conversation on its home replica, unless that replica is busier.
 	homeBonusTokens = 1000
 	// prefillGraceFactor scales the expected prefill time. Without a first token as confirmation, a
@@ -70,14 +72,21 @@ func (bl *Balancer) startPick(c *pickState, r Request, tried []string) {
 	}
 }
 
-// decayRegret lowers the regret of the rotating candidates. Each replica takes its turn in a large fleet.
-func (bl *Balancer) decayRegret() {
-	factor := 1 - 1/float64(regretWindow*min(len(bl.members), maxCandidates))
+// decayEstimates lowers the regret and the slowdown of the rotating candidates. Each replica takes its turn in a large fleet.
+func (bl *Balancer) decayEstimates() {
+	candidates := float64(min(len(bl.members), maxCandidates))
+	factor := 1 - 1/(regretWindow*candidates)
+	slowdownFactor := 1 - 1/(slowdownWindow*candidates)
 	for _, part := range bl.rotatingCandidates() {
 		for _, m := range part {
 			m.regret *= factor
 			if m.regret < 1 { // avoids subnormal numbers, which are slow
 				m.regret = 0
+			}
+			// A replica that seems slow gets no requests, and thus no samples that would correct the estimate.
+			if m.outstanding == 0 && m.prefillRate.slowdownRelativeTo(bl.prefillRate) > 1 {
+				m.prefillRate.seconds *= slowdownFactor
+				m.prefillRate.tokens *= slowdownFactor
 			}
 		}
 	}
@@ -122,8 +131,8 @@ func (s *pickState) canUseReplica(m *replicaState, includeOpen bool) bool {
 }
 
 // findCheapest stores the lowest-cost replica in c.best. The candidates are the conversation's home
-// replica, the replicas that have cached part of the prompt, and the rotating candidates. includeOpen
-// allows replicas with an open circuit.
+// replica, the replicas that have cached part of the prompt, and the rotating candidates. If none of
+// those is eligible, all replicas are candidates. includeOpen allows replicas with an open circuit.
 func (bl *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool) {
 	consider := func(m *replicaState) {
 		if c.canUseReplica(m, includeOpen) && !containsID(tried, m.ID) {
@@ -144,6 +153,11 @@ func (bl *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool)
 	}
 	for _, part := range bl.rotatingCandidates() {
 		for _, m := range part {
+			consider(m)
+		}
+	}
+	if c.best == nil && len(bl.members) > maxCandidates {
+		for _, m := range bl.members {
 			consider(m)
 		}
 	}
