@@ -24,13 +24,18 @@ const (
 	earlyOfferTime = time.Minute
 )
 
-// OfferWeightsEarly returns the option that announces each weights file of a plan to the leader. The caller must call
-// done when the save has ended.
-func (mgr *Manager) OfferWeightsEarly(a *pb.Assignment, plan *checkpoint.TreePlan) (early *chunk.EarlyFiles, done func()) {
-	var mu sync.Mutex
-	var digests [][]byte
-	var releases []func()
-	early = &chunk.EarlyFiles{
+// An EarlyOffer holds the early files of a task's latest save with weights. The zero value has no files.
+type EarlyOffer struct {
+	mu       sync.Mutex
+	plan     *checkpoint.TreePlan // the save to which the files belong
+	digests  [][]byte
+	releases []func()
+}
+
+// OfferWeightsEarly returns the option that announces each weights file of a plan to the leader. The first file replaces
+// the earlier files of o. The caller must call o.EndSave when the save has ended.
+func (mgr *Manager) OfferWeightsEarly(o *EarlyOffer, a *pb.Assignment, plan *checkpoint.TreePlan) *chunk.EarlyFiles {
+	return &chunk.EarlyFiles{
 		Select: func(m *chunk.Manifest) []chunk.Piece {
 			model, final := checkpoint.FindTreeModels(m, plan.Index, &plan.Primary, a.GetCheckpoint().GetModel())
 			model = cmp.Or(final, model)
@@ -41,18 +46,45 @@ func (mgr *Manager) OfferWeightsEarly(a *pb.Assignment, plan *checkpoint.TreePla
 			return files[:min(len(files), maxEarlyFiles)]
 		},
 		OnStored: func(d chunk.Digest, release func()) {
-			mu.Lock()
-			defer mu.Unlock()
-			digests = append(digests, d[:])
-			releases = append(releases, release)
-			mgr.Fetcher.announce(&pb.EarlyWeights{TaskId: a.GetTask().GetId(), FilesSha256: slices.Clone(digests)})
+			o.mu.Lock()
+			defer o.mu.Unlock()
+			if o.plan != plan {
+				o.releaseLocked()
+				o.plan = plan
+			}
+			o.digests = append(o.digests, d[:])
+			o.releases = append(o.releases, release)
+			mgr.Fetcher.announce(&pb.EarlyWeights{TaskId: a.GetTask().GetId(), FilesSha256: slices.Clone(o.digests)})
 		},
 	}
-	return early, func() {
-		for _, release := range releases {
-			time.AfterFunc(earlyOfferTime, release)
+}
+
+// EndSave releases the early files of a plan. If the save has succeeded, the replicas first get time to fetch the files.
+func (o *EarlyOffer) EndSave(plan *checkpoint.TreePlan, hasSucceeded bool) {
+	release := func() {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		if o.plan == plan {
+			o.releaseLocked()
 		}
 	}
+	o.mu.Lock()
+	hasFiles := o.plan == plan
+	o.mu.Unlock()
+	if hasFiles && hasSucceeded {
+		time.AfterFunc(earlyOfferTime, release)
+		return
+	}
+	release()
+}
+
+func (o *EarlyOffer) releaseLocked() {
+	for _, release := range o.releases {
+		release()
+	}
+	o.plan = nil
+	o.digests = nil
+	o.releases = nil
 }
 
 // An EarlyFetch fetches the early files for one replica, in order. It is not safe for concurrent use.

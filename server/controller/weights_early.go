@@ -11,6 +11,10 @@ import (
 // This file passes the early files of a trainer on to the replicas that follow it. See pb.EarlyWeights. A new
 // leader forgets the files, and the replicas then fetch them with the version.
 
+// maxEarlyReplicas limits the replicas of a service that gets early files. Each file has its own fetch chains, whose cost
+// grows with the square of their members.
+const maxEarlyReplicas = 64
+
 // earlyWeights is what one replica may fetch before its service has the next version.
 type earlyWeights struct {
 	source   string // ID of the trainer's node
@@ -30,10 +34,14 @@ func (c *Controller) forwardEarlyWeights(node string, early *pb.EarlyWeights) {
 	}
 	for service := range c.st.Services() {
 		follows := service.Spec.Service.GetWeights().GetJob() == trainer.JobId && service.Serving.GetWeights() != nil
-		if !follows || !c.st.AcceptsWeightsOffer(service, c.wallClockMS()) {
+		if !follows {
 			continue
 		}
-		for r := range c.st.Replicas(service.Id) {
+		replicas := slices.Collect(c.st.Replicas(service.Id))
+		if len(replicas) > maxEarlyReplicas || !c.st.AcceptsWeightsOffer(service, c.wallClockMS()) {
+			continue
+		}
+		for _, r := range replicas {
 			t := c.st.Task(state.TaskID(r.Id, r.Epoch, 0))
 			s := c.sessions[t.GetNodeId()]
 			if s == nil || s.node == node || !t.Ready || s.tasks[t.Id] == nil {

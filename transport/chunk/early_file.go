@@ -132,8 +132,8 @@ func (s *Store) sharedEarlyFiles(m *Manifest, series string) sharedFiles {
 			isSingleFile := len(from.manifest.Entries) == 2 && from.manifest.Entries[1].Size > 0
 			if isSingleFile && from.manifest.digest != m.digest {
 				for _, file := range files[from.manifest.firstSumPrefix(1)] {
-					if filesHaveSameSums(m, file, from.manifest, 1) && fn(file, from, 1) {
-						break
+					if filesHaveSameSums(m, file, from.manifest, 1) {
+						fn(file, from, 1)
 					}
 				}
 			}
@@ -157,18 +157,47 @@ func (s *Store) openEarlyFile(u *pendingUpdate) *Content {
 	return c
 }
 
-// discardEarlyFile deletes an early file after its last release. A version keeps the data through its own link.
-func (s *Store) discardEarlyFile(d Digest, u *pendingUpdate) {
-	s.spaceMu.Lock()
+// discardEarlyFile deletes an early file and its spare files, and reports whether there were any. A version keeps the
+// data through its own link. The caller must hold s.spaceMu.
+func (s *Store) discardEarlyFile(u *pendingUpdate) (hadFiles bool) {
 	spareDir := u.spareDir
 	u.spareDir = ""
-	s.spaceMu.Unlock()
 	_ = os.RemoveAll(spareDir) // OpenStore removes any leftovers
-	if u.content == nil {
-		return
-	}
 	s.mu.Lock()
-	u.content.object.removed = s.updates[d] == nil
+	c := u.content
+	u.content = nil
+	if c != nil {
+		successor := s.updates[c.object.digest]
+		c.object.removed = successor == nil || successor == u
+	}
 	s.mu.Unlock()
-	_ = u.content.Close() // the handle has written nothing
+	if c != nil {
+		_ = c.Close() // the handle has written nothing
+	}
+	return c != nil || spareDir != ""
+}
+
+// evictEarlyFiles deletes the early files that the store offers, and optionally those that it has fetched. It reports
+// whether there were any. The caller must hold s.spaceMu.
+func (s *Store) evictEarlyFiles(includeFetched bool) (hadFiles bool) {
+	s.mu.Lock()
+	updates := slices.Collect(maps.Values(s.updates))
+	s.mu.Unlock()
+	for _, u := range updates {
+		if u.isEarly && (includeFetched || u.series == "") && s.discardEarlyFile(u) {
+			hadFiles = true
+		}
+	}
+	return hadFiles
+}
+
+// isEarlyFileDir reports whether dir holds the early file d. Unlike other incomplete content, an early file never has a bitmap.
+func isEarlyFileDir(dir string, d Digest) bool {
+	entries, _ := os.ReadDir(dir) // an unreadable directory stays
+	if len(entries) != 2 || entries[0].Name() != dataFileName(1) {
+		return false
+	}
+	data, _ := os.ReadFile(filepath.Join(dir, manifestFile))
+	m, err := DecodeManifest(d, data)
+	return err == nil && m.Name() == earlyFileDir
 }

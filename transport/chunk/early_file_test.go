@@ -165,3 +165,43 @@ func TestFailedSaveLeavesNoEarlyFiles(test *testing.T) {
 	}
 	t.checkNoPartialContent()
 }
+
+func TestRestartAndLackOfSpaceDeleteEarlyFiles(test *testing.T) {
+	for _, cause := range []string{"restart", "lack of space"} {
+		t := newUpdateTest(test)
+		s := t.save(1, ErrSourceChanged)
+		release := t.fetchEarly(s.offered[0], 100)
+		for _, store := range []*Store{t.source, t.store} {
+			if cause == "restart" {
+				newStore(t, store.dir)
+			} else if err := store.allocateOutsideStore(1<<60, nil); !errors.Is(err, ErrNoSpace) {
+				t.Fatalf("allocateOutsideStore() = %v, want ErrNoSpace", err)
+			}
+			if entries, err := os.ReadDir(filepath.Join(store.dir, partialDir)); err != nil || len(entries) > 0 {
+				t.Errorf("after a %s, a store keeps %v (error: %v), want nothing", cause, entries, err)
+			}
+		}
+		release()
+	}
+}
+
+// TestIdenticalEarlyFilesDoNotMixTheirChunks has one early file without chunks, and a complete one with the same hashes.
+func TestIdenticalEarlyFilesDoNotMixTheirChunks(test *testing.T) {
+	t := newUpdateTest(test)
+	data := randomBytes(1, 2*MaxSize)
+	for i := range 8 { // the store visits the early files in random order
+		m := addFiles(t, t.source, earlyFileDir, map[string][]byte{fmt.Sprint("empty", i): data})
+		defer t.fetchEarly(m.Digest(), 0)()
+	}
+	defer t.fetchEarly(addFiles(t, t.source, earlyFileDir, map[string][]byte{"full": data}).Digest(), 2)()
+	m := addFiles(t, t.source, "weights", map[string][]byte{"a": data, "b": data})
+	defer t.store.BeginUpdate(m.Digest(), testSeries)()
+	c, err := t.store.OpenFilesForWrite(t.Context(), m, nil)
+	t.must(err)
+	defer c.Close()
+	for i := range m.NumChunks() {
+		if _, err := c.ReadChunk(i, nil); errors.Is(err, ErrCorrupt) {
+			t.Errorf("chunk %d counts as present, but the file does not have it", i)
+		}
+	}
+}

@@ -88,10 +88,11 @@ func (f sharedFiles) find() (shared map[int]string, err error) {
 }
 
 func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error {
-	var linked, unsynced []int // chunks
+	var synced, unsynced []int // chunks
+	linked := map[int]bool{}
 	rejected := map[int]bool{}
 	err := shared(func(file int, from *Content, fromFile int) bool {
-		if c.HasChunk(c.manifest.chunksOf(file).From) {
+		if linked[file] || c.HasChunk(c.manifest.chunksOf(file).From) {
 			return false
 		}
 		if c.manifest.isSnapshot() && from.verifyFile(ctx, fromFile, c.store.snapshotTrustSince()) != nil {
@@ -101,11 +102,19 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		if _, err := from.checkFileSize(fromFile); err != nil {
 			return false
 		}
+		// Until an early file has a chunk, its fetch can replace the file. The link must therefore come after this copy.
+		isEarly := from.defersSync
+		var arrived bitmap
+		if isEarly {
+			from.mu.Lock()
+			arrived = slices.Clone(from.present)
+			from.mu.Unlock()
+		}
 		if replaceWithHardLink(from.root, dataFileName(fromFile), c.root, dataFileName(file)) != nil {
 			return false
 		}
-		isEarly := from.defersSync // the chunks count as fetched by c
-		if !isEarly {
+		linked[file] = true
+		if !isEarly { // the chunks of an early file count as fetched by c
 			c.inheritVerification(file, from, fromFile)
 		}
 		// With the checksums, later reads of the file need not compute the chunks' hashes.
@@ -113,8 +122,8 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 			c.checksums.set(r.From, from.ChunkChecksum(other))
 			switch {
 			case !isEarly:
-				linked = append(linked, r.From)
-			case from.HasChunk(other):
+				synced = append(synced, r.From)
+			case arrived.has(other):
 				unsynced = append(unsynced, r.From)
 			}
 		}
@@ -125,7 +134,7 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		err = c.resetFiles(rejected) // undoes linkSnapshotFiles
 		c.syncMu.Unlock()
 	}
-	for n, i := range slices.Concat(unsynced, linked) {
+	for n, i := range slices.Concat(unsynced, synced) {
 		if err != nil {
 			break
 		}

@@ -49,7 +49,9 @@ func (s *Store) releaseUpdate(d Digest, u *pendingUpdate) {
 	switch {
 	case !isLast:
 	case u.isEarly:
-		s.discardEarlyFile(d, u)
+		s.spaceMu.Lock()
+		defer s.spaceMu.Unlock()
+		s.discardEarlyFile(u)
 	case c != nil:
 		c.wrote.Store(true)
 		_ = c.Close() // a later fetch repeats the chunks that Close could not sync

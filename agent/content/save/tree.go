@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/content"
 	"llmos/agent/content/taskdir"
 	pb "llmos/proto/llmos/v1"
 )
@@ -22,6 +23,7 @@ const maxTreesPerScan = 64
 type treeRecorder struct {
 	*checkpoint.TreeTracker
 	assignment       *pb.Assignment
+	early            content.EarlyOffer
 	unpin            func() // releases the parts that hold the tracker's files
 	nextScan         time.Time
 	pacer            scanPacer

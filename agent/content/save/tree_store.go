@@ -55,9 +55,7 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 	}
 	copier.Lost = fetch.failed
 	if plan.Index.Leads && !sv.tree.InMemory {
-		var done func()
-		copier.Early, done = sv.manager.OfferWeightsEarly(sv.tree.assignment, plan)
-		defer done()
+		copier.Early = sv.manager.OfferWeightsEarly(&sv.tree.early, sv.tree.assignment, plan)
 	}
 	ref, err := sv.addPart(func(store *checkpoint.Store) (*chunk.Manifest, error) {
 		return sv.tree.AddTree(sv.ctx, store, copier, plan)
@@ -70,6 +68,7 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 		ref.FallbackLevel = plan.Level
 		return ref, err
 	})
+	sv.tree.early.EndSave(plan, err == nil)
 	if err != nil {
 		return err
 	}
