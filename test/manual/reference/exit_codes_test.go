@@ -23,18 +23,18 @@ const (
 
 // cliExitCodes describes the exit code constants of the CLI.
 var cliExitCodes = map[string]string{
-	"exitOK":          "The command succeeded.",
-	"exitFailed":      "The command failed for a reason that has no other code. A failed check, such as `llmos agent --check`, also exits with this code.",
-	"exitInvalid":     "The command line or an input file is invalid.",
-	"exitNotFound":    "The job, node or other object does not exist.",
-	"exitDenied":      "You do not have permission for the operation.",
-	"exitUnavailable": "The cluster is unreachable, the cluster has no leader, or the request timed out.",
-	"exitConflict":    "The name is already in use, or the operation conflicts with the object's current state.",
-	"exitLimit":       "A limit was reached, or the job requests more resources than the cluster or the queue can ever provide.",
-	"exitUnfinished":  "`llmos slurm cluster` stopped while unfinished jobs remain. The jobs continue in the next allocation.",
-	"exitOutdated":    "The `llmos` binary is too old for the cluster or its data. A server also exits with this code after it was removed from the cluster. systemd does not restart a unit that exits with this code.",
-	"exitWaitTimeout": "The `--timeout` of `llmos wait` expired. The jobs keep running.",
-	"exitInterrupted": "You interrupted the command, for example with Ctrl-C. A job that the command was waiting for keeps running.",
+	"ExitOK":          "The command succeeded.",
+	"ExitFailed":      "The command failed for a reason that has no other code. A failed check, such as `llmos agent --check`, also exits with this code.",
+	"ExitInvalid":     "The command line or an input file is invalid.",
+	"ExitNotFound":    "The job, node or other object does not exist.",
+	"ExitDenied":      "You do not have permission for the operation.",
+	"ExitUnavailable": "The cluster is unreachable, the cluster has no leader, or the request timed out.",
+	"ExitConflict":    "The name is already in use, or the operation conflicts with the object's current state.",
+	"ExitLimit":       "A limit was reached, or the job requests more resources than the cluster or the queue can ever provide.",
+	"ExitUnfinished":  "`llmos slurm cluster` stopped while unfinished jobs remain. The jobs continue in the next allocation.",
+	"ExitOutdated":    "The `llmos` binary is too old for the cluster or its data. A server also exits with this code after it was removed from the cluster. systemd does not restart a unit that exits with this code.",
+	"ExitWaitTimeout": "The `--timeout` of `llmos wait` expired. The jobs keep running.",
+	"ExitInterrupted": "You interrupted the command, for example with Ctrl-C. A job that the command was waiting for keeps running.",
 }
 
 // jobExitCodes describes the exit code constants that the agent and the state machine assign to
@@ -183,7 +183,7 @@ func exitCodeRows(t *testing.T, values map[string]int, descriptions map[string]s
 
 func TestExitCodeReferenceIsUpToDate(t *testing.T) {
 	header := []string{"Code", "Meaning"}
-	checkGeneratedRegion(t, exitCodesPage, "cli", markdownTable(header, exitCodeRows(t, findIntConstants(t, `^exit[A-Z]`, cliErrorsFile), cliExitCodes)))
+	checkGeneratedRegion(t, exitCodesPage, "cli", markdownTable(header, exitCodeRows(t, findIntConstants(t, `^Exit[A-Z]`, cliErrorsFile), cliExitCodes)))
 
 	values := findIntConstants(t, `^Exit[A-Z]`, "agent/exec")
 	maps.Copy(values, findIntConstants(t, `Exit(Code|Base)$`, "fsm"))
@@ -198,13 +198,13 @@ func TestErrorKindReferenceIsUpToDate(t *testing.T) {
 	for status := 400; status < 600; status++ {
 		statuses["Status"+strings.ReplaceAll(http.StatusText(status), " ", "")] = strconv.Itoa(status)
 	}
-	exitValues := findIntConstants(t, `^exit`, cliErrorsFile)
+	exitValues := findIntConstants(t, `^Exit`, cliErrorsFile)
 	exitByKind, statusByKind := valuesByErrorKind(t, cliErrorsFile), valuesByErrorKind(t, "server/web/response.go")
 	var rows [][]string
 	for _, kind := range slices.SortedFunc(maps.Keys(kinds), func(a, b string) int { return cmp.Compare(kinds[a], kinds[b]) }) {
 		status, exit := statuses[statusByKind[kind]], exitValues[exitByKind[kind]]
 		if status == "" || exit == 0 {
-			t.Errorf("%s needs an entry in httpStatusByKind and in exitCodeByKind", kind)
+			t.Errorf("%s needs an entry in httpStatusByKind and in ExitCodeByKind", kind)
 		}
 		rows = append(rows, []string{inlineCode(kind), status, strconv.Itoa(exit), errorKinds[kind]})
 	}

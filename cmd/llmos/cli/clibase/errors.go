@@ -23,7 +23,7 @@ const (
 	ExitDenied      = 4
 	ExitUnavailable = 5
 	ExitConflict    = 6
-	exitLimit       = 7
+	ExitLimit       = 7
 	ExitUnfinished  = 75  // EX_TEMPFAIL from sysexits.h
 	ExitOutdated    = 78  // systemd does not restart the unit; also used by a removed server
 	ExitWaitTimeout = 124 // same as timeout(1)
@@ -37,13 +37,13 @@ var ExitCodeByKind = map[pb.ErrorKind]int{
 	pb.ErrorKind_ERROR_KIND_NOT_FOUND:   ExitNotFound,
 	pb.ErrorKind_ERROR_KIND_CONFLICT:    ExitConflict,
 	pb.ErrorKind_ERROR_KIND_STALE_EPOCH: ExitConflict,
-	pb.ErrorKind_ERROR_KIND_NO_CAPACITY: exitLimit,
+	pb.ErrorKind_ERROR_KIND_NO_CAPACITY: ExitLimit,
 	pb.ErrorKind_ERROR_KIND_DENIED:      ExitDenied,
 	pb.ErrorKind_ERROR_KIND_NOT_LEADER:  ExitUnavailable,
 	pb.ErrorKind_ERROR_KIND_UNAVAILABLE: ExitUnavailable,
 	pb.ErrorKind_ERROR_KIND_UNKNOWN:     ExitUnavailable,
 	pb.ErrorKind_ERROR_KIND_TIMEOUT:     ExitUnavailable,
-	pb.ErrorKind_ERROR_KIND_LIMIT:       exitLimit,
+	pb.ErrorKind_ERROR_KIND_LIMIT:       ExitLimit,
 	pb.ErrorKind_ERROR_KIND_OUTDATED:    ExitOutdated,
 	pb.ErrorKind_ERROR_KIND_INTERNAL:    ExitFailed,
 }
