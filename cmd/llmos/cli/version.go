@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos"
 	"llmos/cmd/llmos/cli/clibase"
 )
 
@@ -33,11 +34,8 @@ func readBuildInfo(version string) buildInfo {
 				b.Modified = s.Value == "true"
 			}
 		}
-		if b.Version == "" && info.Main.Version != "(devel)" {
-			b.Version = info.Main.Version
-		}
 	}
-	b.Version = cmp.Or(b.Version, b.Commit, "unknown")
+	b.Version = cmp.Or(b.Version, llmos.Version())
 	return b
 }
 

@@ -99,7 +99,8 @@ func TestPlanFollowsFromFacts(t *testing.T) {
 }
 
 func TestOnlyReleaseVersionsAreOrdered(t *testing.T) {
-	ordered := []string{"0.1.999+g4e47a29", "0.1.2105+g1234567", "v1.2.0", "1.2.0+9.gffffff", "1.2.0+15.g4e47a29", "1.10.0"}
+	ordered := []string{"0.1.999+g4e47a29", "0.1.2105+g1234567", "0.10.0", "0.10.0+2950.g4e47a29.dirty", "0.10.0+2951.g1234567",
+		"v1.2.0", "1.2.0+9.gffffff", "1.2.0+15.g4e47a29", "1.10.0"}
 	for i, a := range ordered {
 		for j, b := range ordered {
 			if isOlder(a, b) != (i < j) {

@@ -2,8 +2,8 @@
 //
 // To add a release:
 //
-//  1. Append a row to releases.txt.
-//  2. Add the release to "Supported releases" in docs/admin/recovery.md.
+//  1. Append a row to releases.txt, and raise the number in the file VERSION.
+//  2. Add the release to the table in docs/admin/upgrade.md.
 //  3. Record its logs with TestGenerateCompatibilityTestdataForRelease in package fsm.
 //  4. Record its data directories with TestGenerateDataDirFixtureForRelease in test/upgrade.
 package releases
@@ -21,7 +21,8 @@ var table string
 // Release is a released commit.
 type Release struct {
 	Commit       string // abbreviated hash
-	StateVersion uint32
+	Number       string // such as 0.9.0
+	StateVersion uint32 // the minor part of Number
 	ShimDir      string // directory from which the llmos binary embeds the shim; empty if the release has no separate shim
 }
 
@@ -33,7 +34,11 @@ func All() []Release {
 			continue
 		}
 		var r Release
-		if _, err := fmt.Sscanln(row, &r.Commit, &r.StateVersion, &r.ShimDir); err != nil {
+		_, err := fmt.Sscanln(row, &r.Commit, &r.Number, &r.ShimDir)
+		if err == nil {
+			_, err = fmt.Sscanf(r.Number, "0.%d.", &r.StateVersion)
+		}
+		if err != nil {
 			panic(fmt.Sprintf("releases.txt has the invalid row %q: %v", row, err))
 		}
 		if r.ShimDir == "-" {

@@ -6,27 +6,31 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"llmos"
+	"llmos/fsm"
 )
 
 func TestManualListsEveryRelease(t *testing.T) {
-	want := "| Release (commit) | State version |\n|---|---|\n"
-	for _, r := range slices.Backward(All()) {
-		note := ""
-		switch r {
-		case Latest():
-			note = " (the latest release)"
-		case First():
-			note = " (the first release)"
-		}
-		want += fmt.Sprintf("| `%s`%s | %d |\n", r.Commit, note, r.StateVersion)
-	}
-	const page = "../../../docs/admin/recovery.md"
+	const page = "../../../docs/admin/upgrade.md"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !strings.Contains(string(text), want+"\n") {
-		t.Errorf("%s does not list the releases of releases.txt, want this table:\n%s", page, want)
+	for _, r := range All() {
+		isRow := func(line string) bool {
+			namesRelease := strings.HasPrefix(line, "| "+r.Number) && strings.Contains(line, r.Commit)
+			return namesRelease && strings.Contains(line, fmt.Sprintf("| %d |", r.StateVersion))
+		}
+		if !slices.ContainsFunc(strings.Split(string(text), "\n"), isRow) {
+			t.Errorf("%s has no row for the release %+v", page, r)
+		}
+	}
+}
+
+func TestVersionNamesTheStateVersion(t *testing.T) {
+	if want := fmt.Sprintf("0.%d.", fsm.StateVersion); !strings.HasPrefix(llmos.Version(), want) {
+		t.Errorf("the file VERSION has %q, want a number that starts with %s", llmos.Version(), want)
 	}
 }
 
