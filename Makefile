@@ -78,7 +78,7 @@ programs: build
 	@echo "Building the demo and the test programs"
 	@$(FAST_BUILD) go build -ldflags "-s -w" -o $(BIN)/ ./test/demo ./test/faults/chaos ./test/bench/control
 
-demo: programs ## train a model on three servers and three agents, and kill the leader during the run
+demo: programs ## train a model on nodes that share no files, and lose the leader and a node during the run
 	@$(BIN)/demo -bin $(BIN)
 
 # Property tests use a fixed seed, so their results are reproducible. `make properties` uses random seeds.

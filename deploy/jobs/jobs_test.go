@@ -15,7 +15,7 @@ func TestExampleJobFilesAreValid(t *testing.T) {
 	if err != nil || len(paths) < 7 {
 		t.Fatalf("Glob() = %v, %v; want at least 7 example files", paths, err)
 	}
-	for _, path := range append(paths, "grpo/grpo.yaml") {
+	for _, path := range append(paths, "grpo/grpo.yaml", "pytorch/train.yaml") {
 		src, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

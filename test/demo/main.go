@@ -1,7 +1,7 @@
-// Command demo demonstrates llmos in under a minute. Three servers and three agents run as separate
-// processes and train a language model. The leader is killed during training, and the job continues
-// without interruption. The command exits with code 0 only if every stage succeeds. Run it with
-// `make demo`.
+// Command demo demonstrates llmos in about a minute. Three servers and three agents run as separate
+// processes without a shared directory, and train a language model. The job continues without interruption
+// when the leader is killed, and resumes from a checkpoint when a node is lost with its disk. The command
+// exits with code 0 only if every stage succeeds. Run it with `make demo`.
 package main
 
 import (
@@ -23,8 +23,7 @@ import (
 
 const (
 	demoTimeout    = 10 * time.Minute
-	killAtStep     = 0.4 // fraction of the steps after which the leader is killed
-	jobFile        = "deploy/jobs/charlm.yaml"
+	killAtStep     = 0.1 // fraction of the steps after which the leader is killed
 	reportInterval = 700 * time.Millisecond
 	agentDevices   = "2xH100-80GB"
 	serversCount   = 3
@@ -57,8 +56,9 @@ func run(ctx context.Context, bin string) error {
 	}
 	defer os.RemoveAll(dir)
 
-	printTitle("Starting three servers and three agents as six local processes with mutual TLS")
-	cluster, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: dir, Servers: serversCount, Agents: agentsCount, Devices: agentDevices})
+	printTitle("Starting three servers and three agents as local processes; the agents share no files")
+	config := rig.Config{Bin: bin, Dir: dir, Servers: serversCount, Agents: agentsCount, Devices: agentDevices, NoSharedDir: true}
+	cluster, err := rig.Start(ctx, config)
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,11 @@ func run(ctx context.Context, bin string) error {
 
 	printTitle("Training a character-level language model with four ranks on this repository's documentation")
 	s := &demoRun{cluster: cluster, client: cl}
-	if err := s.train(ctx); err != nil {
+	jobFile, err := writeProject(filepath.Join(dir, "project"), bin)
+	if err != nil {
+		return err
+	}
+	if err := s.train(ctx, jobFile); err != nil {
 		return err
 	}
 	printTitle("The job succeeded, and all of its resources are free again")
@@ -106,21 +110,23 @@ func runAndPrint(ctx context.Context, c *rig.Cluster, args ...string) error {
 
 // demoRun tracks the demo's training job.
 type demoRun struct {
-	cluster *rig.Cluster
-	client  *client.Client
-	job     string
-	losses  []float64
-	killed  string // address of the killed server
-	lastLog time.Time
-	final   *pb.JobView
+	cluster    *rig.Cluster
+	client     *client.Client
+	job        string
+	losses     []float64
+	killed     string // address of the killed server
+	lostNode   string
+	lostAtStep int64 // step of the newest checkpoint with two copies when the node was lost; 0 before the loss
+	lastLog    time.Time
+	final      *pb.JobView
 }
 
-func (r *demoRun) train(ctx context.Context) error {
+func (r *demoRun) train(ctx context.Context, jobFile string) error {
 	out, err := r.cluster.Run(ctx, "run", jobFile)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("\n$ llmos run %s\n%s\n", jobFile, out)
+	fmt.Printf("\n$ cat charlm.yaml\n%s\n$ llmos run charlm.yaml\n%s\n", jobSpec, out)
 	jobs, err := r.client.ListJobs(ctx, &pb.ListJobsRequest{All: true})
 	if err != nil {
 		return err
@@ -132,10 +138,10 @@ func (r *demoRun) train(ctx context.Context) error {
 	if err := r.client.WatchJob(ctx, r.job, func(v *pb.JobView) error { return r.onUpdate(ctx, v) }); err != nil {
 		return fmt.Errorf("cannot watch the job: %w", err)
 	}
-	return r.verify()
+	return r.verify(ctx)
 }
 
-// onUpdate prints progress for each job update, and kills the leader at killAtStep.
+// onUpdate prints progress for each job update. It kills the leader at killAtStep, and then a node.
 func (r *demoRun) onUpdate(ctx context.Context, v *pb.JobView) error {
 	r.final = v
 	var rank0 *pb.Progress
@@ -155,6 +161,9 @@ func (r *demoRun) onUpdate(ctx context.Context, v *pb.JobView) error {
 	}
 	if r.killed == "" && float64(rank0.Step) >= killAtStep*float64(rank0.Steps) {
 		return r.killLeader(ctx)
+	}
+	if r.killed != "" && r.lostAtStep == 0 && float64(rank0.Step) >= loseNodeAtStep*float64(rank0.Steps) {
+		return r.loseNode(ctx, v)
 	}
 	return nil
 }
@@ -182,21 +191,21 @@ func (r *demoRun) killLeader(ctx context.Context) error {
 	}
 }
 
-// verify checks that the job survived the loss of the leader without a restart and that the
-// training loss decreased.
-func (r *demoRun) verify() error {
+// verify checks that only the lost node has restarted the job, that the job has resumed from a checkpoint, and
+// that the training loss has decreased.
+func (r *demoRun) verify(ctx context.Context) error {
 	job := r.final.GetJob()
 	switch {
 	case job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED:
 		return fmt.Errorf("the job finished in state %v: %s", job.GetState(), job.GetReason())
-	case r.killed == "":
-		return errors.New("the job finished before the demo could kill the leader")
-	case job.Epoch != 1:
-		return fmt.Errorf("the job restarted unexpectedly and finished in attempt %d", job.Epoch)
+	case r.lostAtStep == 0:
+		return errors.New("the job finished before the demo could kill the leader and a node")
+	case job.Epoch != 2:
+		return fmt.Errorf("the job finished in attempt %d instead of attempt 2", job.Epoch)
 	case len(r.losses) < 2 || r.losses[len(r.losses)-1] >= r.losses[0]:
 		return fmt.Errorf("the training loss did not decrease: %v", r.losses)
 	}
-	return nil
+	return r.verifyResume(ctx)
 }
 
 func (r *demoRun) showFinalState(ctx context.Context) error {
@@ -205,7 +214,7 @@ func (r *demoRun) showFinalState(ctx context.Context) error {
 		return err
 	}
 	fmt.Printf("\n$ llmos logs --rank 0 --tail 14 %s\n%s", r.job, out)
-	for _, args := range [][]string{{"ps", "-a"}, {"nodes"}, {"status"}} {
+	for _, args := range [][]string{{"checkpoints", r.job}, {"ps", "-a"}, {"nodes", "rm", r.lostNode}, {"nodes"}, {"status"}} {
 		if err := runAndPrint(ctx, r.cluster, args...); err != nil {
 			return err
 		}

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -23,11 +22,6 @@ func TestDemoRunsToCompletion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The demo's job file runs bin/charlm from the repository, so that binary must already be
-	// built.
-	if _, err := os.Stat(filepath.Join(root, "bin", "charlm")); err != nil {
-		t.Skip("bin/charlm is not built; make test builds it first")
-	}
 	raftlock.Acquire(t)
 	began := time.Now()
 	cmd := exec.Command(filepath.Join(bin, "demo"), "-bin", bin)
@@ -38,6 +32,7 @@ func TestDemoRunsToCompletion(t *testing.T) {
 	}
 	t.Logf("%.0f s\n%s", time.Since(began).Seconds(), out)
 	for _, word := range []string{"Killing the leader", "became the new leader after", "training was not interrupted",
+		"deleting its files", "resumed from the checkpoint at step",
 		"sample text from the trained model", "consistency checks passed", "stopped all of its processes"} {
 		if !strings.Contains(string(out), word) {
 			t.Errorf("the demo's output does not contain %q", word)

@@ -117,7 +117,7 @@ func TestDebPackageUpgradeKeepsJobRunning(t *testing.T) {
 }
 
 // TestWheelInstallsAndRunsJobOnOldKernel installs the wheel with a minimal Python, and runs the
-// first job in README.md with only the system calls of Linux 3.10.
+// example job charlm with only the system calls of Linux 3.10.
 func TestWheelInstallsAndRunsJobOnOldKernel(t *testing.T) {
 	wheel := findPackage(t, "llmos-*x86_64.whl")
 	root := unpackRootFS(t, "dash", "python3-minimal", "libpython3-stdlib", "python3-pip-whl")

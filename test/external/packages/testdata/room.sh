@@ -27,7 +27,7 @@ finish_long() {
   inside llmos logs long
 }
 
-# train runs README.md's first job, whose file lies in the folder of the root that is given, for a tenth of its steps.
+# train runs the example job charlm, whose file lies in the folder of the root that is given, for a tenth of its steps.
 train() {
   sed 's/"400"/"40"/' "$root$1/charlm.yaml" >"$root$1/short.yaml"
   inside llmos run --wait "$1/short.yaml"

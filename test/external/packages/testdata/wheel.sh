@@ -1,4 +1,4 @@
-# README.md's first job, from the wheel, which is installed once more meanwhile.
+# The example job charlm, from the wheel, which is installed once more meanwhile.
 . testdata/room.sh
 install() {
   inside sh -c 'PYTHONPATH=$(echo /usr/share/python-wheels/pip-*.whl) python3 -m pip install --no-index --force-reinstall --break-system-packages --root-user-action ignore "$0"' "/tmp/$1"
