@@ -1,9 +1,6 @@
 package checkpoint
 
 import (
-	"bytes"
-	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -15,11 +12,11 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"llmos/proto/util/inotify"
 	"llmos/transport/chunk"
 	"llmos/transport/savetree"
 )
@@ -32,8 +29,7 @@ type RenameWatcher struct {
 	ownedRoot  io.Closer   // may be nil
 	mustAttach atomic.Bool // dir may have appeared or disappeared
 
-	events  *os.File
-	raw     syscall.RawConn // raw connection of the events file
+	events  *inotify.Reader
 	changed chan struct{}
 	done    sync.WaitGroup
 
@@ -46,7 +42,7 @@ type RenameWatcher struct {
 // inotifyBufferBytes fits 64 events with names of maximum length. maxInotifyReads such buffers
 // exceed the kernel's event queue.
 const (
-	inotifyBufferBytes = 64 * (unix.SizeofInotifyEvent + unix.NAME_MAX + 1)
+	inotifyBufferBytes = 64 * inotify.MaxEventBytes
 	maxInotifyReads    = 512
 )
 
@@ -59,20 +55,24 @@ const ancestorName = ".."
 // WatchRenames starts watching the directory dir under root. The task may create or replace dir later.
 // root must stay open until Close.
 func WatchRenames(root chunk.Root, dir string) (*RenameWatcher, error) {
-	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	events, err := inotify.NewReader()
 	if err != nil {
 		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
-	w := &RenameWatcher{root: root, dir: dir, events: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1), renamed: map[string]time.Time{}, dirs: map[int32]string{}}
-	if w.raw, err = w.events.SyscallConn(); err == nil {
-		err = w.attach()
+	w := &RenameWatcher{
+		root:    root,
+		dir:     dir,
+		events:  events,
+		changed: make(chan struct{}, 1),
+		renamed: map[string]time.Time{},
+		dirs:    map[int32]string{},
 	}
-	if err != nil {
-		w.events.Close()
+	if err := w.attach(); err != nil {
+		_ = events.Close()
 		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
 	w.done.Go(func() {
-		for w.raw.Read(w.drainEvents) == nil {
+		for w.events.WaitUntil(w.drainEvents) == nil {
 			w.attachIfNeeded()
 		}
 	})
@@ -113,11 +113,10 @@ func (w *RenameWatcher) watchPath(dir, name string) error {
 		return err
 	}
 	defer dirFile.Close()
-	controlErr := w.raw.Control(func(fd uintptr) { err = w.addWatch(int(fd), dirFile, name) })
-	return cmp.Or(controlErr, err)
+	return w.addWatch(dirFile, name)
 }
 
-func (w *RenameWatcher) addWatch(fd int, dirFile *os.File, name string) error {
+func (w *RenameWatcher) addWatch(dirFile *os.File, name string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	mask := uint32(unix.IN_MOVED_TO | unix.IN_MOVED_FROM | unix.IN_DELETE | unix.IN_CREATE | unix.IN_ONLYDIR)
@@ -128,9 +127,9 @@ func (w *RenameWatcher) addWatch(fd int, dirFile *os.File, name string) error {
 	}
 	// Watch through the file descriptor, because the name may refer to a different directory by
 	// now.
-	descriptor, err := unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/self/fd/%d", dirFile.Fd()), mask)
+	descriptor, err := w.events.AddWatch(fmt.Sprintf("/proc/self/fd/%d", dirFile.Fd()), mask)
 	if err == nil {
-		w.dirs[int32(descriptor)] = name
+		w.dirs[descriptor] = name
 	}
 	return err
 }
@@ -141,7 +140,7 @@ func (w *RenameWatcher) Changed() <-chan struct{} { return w.changed }
 // Renames returns the existing entries that were renamed into place, each with the time at which the
 // watcher learned of the rename.
 func (w *RenameWatcher) Renames() map[string]time.Time {
-	_ = w.raw.Control(func(fd uintptr) { w.drainEvents(fd) })
+	w.drainEvents()
 	w.attachIfNeeded()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -161,16 +160,16 @@ func (w *RenameWatcher) Close() {
 }
 
 // drainEvents processes pending inotify events and reports whether there were any.
-func (w *RenameWatcher) drainEvents(fd uintptr) (gotEvents bool) {
+func (w *RenameWatcher) drainEvents() (gotEvents bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	changed := false
 	for range maxInotifyReads {
-		n, err := unix.Read(int(fd), w.buf[:])
-		if err != nil || n <= 0 {
+		batch := w.events.TryRead(w.buf[:])
+		if len(batch) == 0 {
 			break
 		}
-		changed = w.parseEvents(w.buf[:n]) || changed
+		changed = w.applyEvents(batch) || changed
 		gotEvents = true
 	}
 	if changed {
@@ -182,22 +181,16 @@ func (w *RenameWatcher) drainEvents(fd uintptr) (gotEvents bool) {
 	return gotEvents
 }
 
-// parseEvents applies the events in buf, and reports whether any of them is worth a scan.
-func (w *RenameWatcher) parseEvents(buf []byte) (changed bool) {
-	for len(buf) >= unix.SizeofInotifyEvent {
-		descriptor := int32(binary.NativeEndian.Uint32(buf))
-		mask := binary.NativeEndian.Uint32(buf[4:])
-		end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(buf[12:]))
-		if end > len(buf) {
-			break
-		}
-		name := string(bytes.TrimRight(buf[unix.SizeofInotifyEvent:end], "\x00"))
-		buf = buf[end:]
-		dir := w.dirs[descriptor]
+// applyEvents applies the events in batch, and reports whether any of them is worth a scan.
+func (w *RenameWatcher) applyEvents(batch inotify.Batch) (changed bool) {
+	for event := range batch.Events() {
+		mask := event.Mask
+		name := event.Name
+		dir := w.dirs[event.Watch]
 		isTop := dir == "."
 		switch {
 		case mask&unix.IN_IGNORED != 0:
-			delete(w.dirs, descriptor)
+			delete(w.dirs, event.Watch)
 			w.mustAttach.Store(true)
 		case dir == ancestorName && !slices.Contains(strings.Split(w.dir, "/"), name):
 			continue

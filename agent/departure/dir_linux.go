@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/inotify"
 )
 
 // fallbackPollInterval is how often the agent looks for a notice if inotify is unavailable.
@@ -58,11 +59,10 @@ func (d Dir) Watch(ctx context.Context, changed chan<- struct{}) {
 		default:
 		}
 	}
-	if fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC); err == nil {
-		events := os.NewFile(uintptr(fd), "inotify")
+	if events, err := inotify.NewReader(); err == nil {
 		defer events.Close()
-		_, err = unix.InotifyAddWatch(fd, d.path, unix.IN_MOVED_TO)
-		defer context.AfterFunc(ctx, func() { _ = events.SetReadDeadline(time.Now()) })()
+		_, err = events.AddWatch(d.path, unix.IN_MOVED_TO)
+		defer context.AfterFunc(ctx, func() { _ = events.SetDeadline(time.Now()) })()
 		for buf := make([]byte, 1024); err == nil; _, err = events.Read(buf) {
 			signal()
 		}

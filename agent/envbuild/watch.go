@@ -1,10 +1,7 @@
 package envbuild
 
 import (
-	"bytes"
-	"encoding/binary"
 	"io/fs"
-	"os"
 	"path"
 	"path/filepath"
 	"strings"
@@ -13,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/envspec"
+	"llmos/proto/util/inotify"
 )
 
 // maxObservedNames limits the memory for a build that creates and opens very many files.
@@ -20,8 +18,7 @@ const maxObservedNames = 1 << 20
 
 // accessWatcher records which entries of a directory tree any process opens.
 type accessWatcher struct {
-	fd       int
-	events   *os.File // nil if the tree cannot be watched
+	events   *inotify.Reader // nil if the tree cannot be watched
 	dirs     map[int32]string
 	accesses envspec.Accesses
 	done     chan struct{}
@@ -40,39 +37,41 @@ func watchAccesses(root string) *accessWatcher {
 	if err != nil {
 		return w
 	}
-	if w.fd, err = unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK); err != nil {
+	events, err := inotify.NewReader()
+	if err != nil {
 		return w
 	}
 	for _, dir := range dirs {
-		id, err := unix.InotifyAddWatch(w.fd, dir, unix.IN_OPEN)
+		id, err := events.AddWatch(dir, unix.IN_OPEN)
 		if err != nil {
-			unix.Close(w.fd)
+			_ = events.Close()
 			return w
 		}
-		w.dirs[int32(id)] = path.Clean("." + strings.TrimPrefix(dir, root))
+		w.dirs[id] = path.Clean("." + strings.TrimPrefix(dir, root))
 	}
-	w.events, w.accesses.Unknown = os.NewFile(uintptr(w.fd), "inotify"), false
+	w.events = events
+	w.accesses.Unknown = false
 	go func() {
 		defer close(w.done)
 		buf := make([]byte, 64<<10)
-		for n, err := w.events.Read(buf); err == nil; n, err = w.events.Read(buf) {
-			w.record(buf[:n])
+		for {
+			batch, err := events.Read(buf)
+			if err != nil {
+				return
+			}
+			w.record(batch)
 		}
 	}()
 	return w
 }
 
 // record records the events that one read has returned.
-func (w *accessWatcher) record(events []byte) {
-	for len(events) >= unix.SizeofInotifyEvent {
-		var e unix.InotifyEvent
-		_, _ = binary.Decode(events, binary.NativeEndian, &e) // the kernel writes whole events
-		name, _, _ := bytes.Cut(events[unix.SizeofInotifyEvent:][:e.Len], []byte{0})
-		events = events[unix.SizeofInotifyEvent+e.Len:]
+func (w *accessWatcher) record(batch inotify.Batch) {
+	for e := range batch.Events() {
 		if e.Mask&unix.IN_Q_OVERFLOW != 0 || len(w.accesses.Opened) >= maxObservedNames {
 			w.accesses.Unknown = true
 		} else if e.Mask&unix.IN_OPEN != 0 {
-			w.accesses.Opened[path.Join(w.dirs[e.Wd], string(name))] = true
+			w.accesses.Opened[path.Join(w.dirs[e.Watch], e.Name)] = true
 		}
 	}
 }
@@ -80,15 +79,13 @@ func (w *accessWatcher) record(events []byte) {
 // stop ends the watch and returns the accesses.
 func (w *accessWatcher) stop() envspec.Accesses {
 	if w.events != nil {
-		_ = w.events.SetReadDeadline(time.Now()) // never fails for a nonblocking descriptor
+		_ = w.events.SetDeadline(time.Now()) // never fails for a nonblocking descriptor
 		<-w.done
 		// A background process could keep the queue filled, so read only what the queue has now.
-		if queued, err := unix.IoctlGetInt(w.fd, unix.TIOCINQ); err == nil {
-			buf := make([]byte, queued)
-			n, _ := unix.Read(w.fd, buf)
-			w.record(buf[:max(n, 0)])
+		if queued, err := w.events.QueuedBytes(); err == nil {
+			w.record(w.events.TryRead(make([]byte, queued)))
 		}
-		w.events.Close()
+		_ = w.events.Close()
 	}
 	return w.accesses
 }

@@ -2,10 +2,11 @@ package tasklog
 
 import (
 	"context"
-	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/proto/util/inotify"
 )
 
 // fallbackPollInterval is the polling interval of a Watcher when inotify is unavailable.
@@ -14,7 +15,7 @@ const fallbackPollInterval = 200 * time.Millisecond
 // Watcher notifies a log follower when a task's log grows or the task exits. It does not read the
 // log.
 type Watcher struct {
-	inotify *os.File // nil if the Watcher polls instead
+	events  *inotify.Reader // nil if the Watcher polls instead
 	changed chan struct{}
 	done    chan struct{}
 }
@@ -23,31 +24,38 @@ type Watcher struct {
 // before the first read so that no write is missed.
 func NewWatcher(dir, log string) *Watcher {
 	w := &Watcher{changed: make(chan struct{}, 1), done: make(chan struct{})}
-	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
-	if err == nil {
-		const grows = unix.IN_MODIFY | unix.IN_CREATE | unix.IN_MOVED_TO
-		_, err = unix.InotifyAddWatch(fd, log, grows)
-		if err == nil {
-			_, err = unix.InotifyAddWatch(fd, dir, unix.IN_MOVED_TO|unix.IN_DELETE_SELF)
-		}
-		if err != nil {
-			_ = unix.Close(fd)
-		} else {
-			w.inotify = os.NewFile(uintptr(fd), "inotify")
-		}
-	}
+	w.events = watchTaskDirs(dir, log)
 	go w.run()
 	return w
 }
 
+// watchTaskDirs returns a reader for the events of both directories, or nil if either directory
+// cannot be watched.
+func watchTaskDirs(dir, log string) *inotify.Reader {
+	events, err := inotify.NewReader()
+	if err != nil {
+		return nil
+	}
+	const grows = unix.IN_MODIFY | unix.IN_CREATE | unix.IN_MOVED_TO
+	_, err = events.AddWatch(log, grows)
+	if err == nil {
+		_, err = events.AddWatch(dir, unix.IN_MOVED_TO|unix.IN_DELETE_SELF)
+	}
+	if err != nil {
+		_ = events.Close()
+		return nil
+	}
+	return events
+}
+
 func (w *Watcher) run() {
 	defer close(w.done)
-	if w.inotify == nil {
+	if w.events == nil {
 		return
 	}
 	buf := make([]byte, 4096)
 	for {
-		if _, err := w.inotify.Read(buf); err != nil {
+		if _, err := w.events.Read(buf); err != nil {
 			return
 		}
 		select {
@@ -61,7 +69,7 @@ func (w *Watcher) run() {
 // if ctx is done first.
 func (w *Watcher) Wait(ctx context.Context) error {
 	var timer <-chan time.Time
-	if w.inotify == nil {
+	if w.events == nil {
 		t := time.NewTimer(fallbackPollInterval)
 		defer t.Stop()
 		timer = t.C
@@ -77,8 +85,8 @@ func (w *Watcher) Wait(ctx context.Context) error {
 
 // Close stops watching and waits for the Watcher's goroutine to exit.
 func (w *Watcher) Close() error {
-	if w.inotify != nil {
-		w.inotify.Close()
+	if w.events != nil {
+		_ = w.events.Close()
 	}
 	<-w.done
 	return nil

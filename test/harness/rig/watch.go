@@ -6,21 +6,22 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/proto/util/inotify"
 )
 
 // AwaitChange waits until ok returns true. It calls ok once, and again after each change to the
 // files in dir. It returns false on timeout or if dir cannot be watched.
 func AwaitChange(dir string, timeout time.Duration, ok func() bool) bool {
-	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	changes, err := inotify.NewReader()
 	if err != nil {
 		return false
 	}
-	changes := os.NewFile(uintptr(fd), "inotify")
 	defer changes.Close()
-	if _, err := unix.InotifyAddWatch(fd, dir, unix.IN_CREATE|unix.IN_MOVED_TO|unix.IN_MODIFY|unix.IN_DELETE); err != nil {
+	if _, err := changes.AddWatch(dir, unix.IN_CREATE|unix.IN_MOVED_TO|unix.IN_MODIFY|unix.IN_DELETE); err != nil {
 		return false
 	}
-	if err := changes.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+	if err := changes.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return false
 	}
 	buf := make([]byte, 4096)
