@@ -8,6 +8,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/lru"
 	"llmos/server/consensus"
 	"llmos/transport"
 )
@@ -20,10 +21,9 @@ const maxPooledConns = 1024
 type connPool struct {
 	creds *transport.Credentials
 
-	mu         sync.Mutex
-	open       map[connKey]*pooledConn
-	useCounter uint64
-	closed     bool
+	mu     sync.Mutex
+	open   lru.Cache[connKey, *grpc.ClientConn]
+	closed bool
 }
 
 type connKey struct {
@@ -31,13 +31,8 @@ type connKey struct {
 	role     pb.MemberRole
 }
 
-type pooledConn struct {
-	*grpc.ClientConn
-	lastUsed uint64
-}
-
 func newConnPool(creds *transport.Credentials) *connPool {
-	return &connPool{creds: creds, open: map[connKey]*pooledConn{}}
+	return &connPool{creds: creds}
 }
 
 // serverConn returns a connection to the server at addr. If id is not empty, the peer's certificate
@@ -57,19 +52,15 @@ func (c *connPool) getOrDial(key connKey) (*grpc.ClientConn, error) {
 	if c.closed {
 		return nil, consensus.StoppingError()
 	}
-	c.useCounter++
-	if existing, ok := c.open[key]; ok {
-		existing.lastUsed = c.useCounter
-		return existing.ClientConn, nil
+	if existing, ok := c.open.Get(key); ok {
+		return existing, nil
 	}
-	if len(c.open) >= maxPooledConns {
-		c.evictOldest()
-	}
+	c.open.Trim(maxPooledConns-1, func(oldest *grpc.ClientConn) { _ = oldest.Close() })
 	cc, err := transport.NewGRPCMemberClient(key.addr, c.creds, key.role, key.id)
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to %s: %w", key.addr, err)
 	}
-	c.open[key] = &pooledConn{ClientConn: cc, lastUsed: c.useCounter}
+	c.open.Put(key, cc, 1)
 	return cc, nil
 }
 
@@ -77,24 +68,12 @@ func (c *connPool) getOrDial(key connKey) (*grpc.ClientConn, error) {
 func (c *connPool) closeServerConns(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for key, existing := range c.open {
+	for key, existing := range c.open.All() {
 		if key.id == id {
 			_ = existing.Close()
-			delete(c.open, key)
+			c.open.Remove(key)
 		}
 	}
-}
-
-func (c *connPool) evictOldest() {
-	var oldest connKey
-	oldestUse := ^uint64(0)
-	for key, existing := range c.open {
-		if existing.lastUsed < oldestUse {
-			oldest, oldestUse = key, existing.lastUsed
-		}
-	}
-	_ = c.open[oldest].Close()
-	delete(c.open, oldest)
 }
 
 // Close closes every connection.
@@ -103,9 +82,9 @@ func (c *connPool) Close() error {
 	defer c.mu.Unlock()
 	c.closed = true
 	var errs []error
-	for key, existing := range c.open {
+	for key, existing := range c.open.All() {
 		errs = append(errs, existing.Close())
-		delete(c.open, key)
+		c.open.Remove(key)
 	}
 	return errors.Join(errs...)
 }

@@ -37,6 +37,7 @@ var purePackages = []string{
 	"proto/indices",
 	"proto/inference",
 	"proto/util/lazyregexp",
+	"proto/util/lru",
 	"proto/ganglease",
 	"proto/ganglist",
 	"proto/limits",

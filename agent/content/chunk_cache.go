@@ -1,11 +1,11 @@
 package content
 
 import (
-	"container/list"
 	"context"
 	"sync"
 	"time"
 
+	"llmos/proto/util/lru"
 	"llmos/transport/chunk"
 )
 
@@ -20,22 +20,16 @@ const (
 // concurrent use.
 type chunkCache struct {
 	mu      sync.Mutex
-	entries map[chunk.Origin]*cachedChunk
-	order   list.List // of *cachedChunk; least recently used first
-	bytes   int
+	entries lru.Cache[chunk.Origin, *cachedChunk]
 }
 
 // cachedChunk is a chunk that is being read or has been read.
 type cachedChunk struct {
-	origin chunk.Origin
-	done   chan struct{} // closed when data and err are set
-	data   []byte
-	err    error
+	done chan struct{} // closed when data and err are set
+	data []byte
+	err  error
 
-	// Guarded by chunkCache.mu:
-	cost     int
-	lastUsed time.Time
-	position *list.Element
+	lastUsed time.Time // guarded by chunkCache.mu
 }
 
 // start returns the entry of a chunk. If the entry is new, read runs in another goroutine, so that one
@@ -43,49 +37,39 @@ type cachedChunk struct {
 func (c *chunkCache) start(origin chunk.Origin, size int, read func() ([]byte, error)) *cachedChunk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e := c.entries[origin]; e != nil {
+	if e, ok := c.entries.Get(origin); ok {
 		e.lastUsed = time.Now()
-		c.order.MoveToBack(e.position)
 		return e
 	}
-	if c.entries == nil {
-		c.entries = map[chunk.Origin]*cachedChunk{}
-	}
-	e := &cachedChunk{origin: origin, done: make(chan struct{}), cost: size + cacheEntryBytes, lastUsed: time.Now()}
-	e.position = c.order.PushBack(e)
-	c.entries[origin] = e
-	c.bytes += e.cost
-	for c.bytes > maxCachedBytes {
-		c.removeLocked(c.order.Front().Value.(*cachedChunk))
-	}
+	e := &cachedChunk{done: make(chan struct{}), lastUsed: time.Now()}
+	c.entries.Put(origin, e, size+cacheEntryBytes)
+	c.entries.Trim(maxCachedBytes, nil)
 	go func() {
 		defer close(e.done)
 		if e.data, e.err = read(); e.err != nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.removeLocked(e)
+			c.dropFailed(origin, e)
 		}
 	}()
 	return e
 }
 
-func (c *chunkCache) removeLocked(e *cachedChunk) {
-	if c.entries[e.origin] == e {
-		delete(c.entries, e.origin)
-		c.order.Remove(e.position)
-		c.bytes -= e.cost
+// dropFailed removes e, unless a newer read of the chunk has replaced e.
+func (c *chunkCache) dropFailed(origin chunk.Origin, e *cachedChunk) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if current, _ := c.entries.Peek(origin); current == e {
+		c.entries.Remove(origin)
 	}
 }
 
 func (c *chunkCache) dropUnusedSince(since time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.order.Len() > 0 {
-		oldest := c.order.Front().Value.(*cachedChunk)
-		if oldest.lastUsed.After(since) {
+	for origin, e := range c.entries.All() {
+		if e.lastUsed.After(since) {
 			return
 		}
-		c.removeLocked(oldest)
+		c.entries.Remove(origin)
 	}
 }
 

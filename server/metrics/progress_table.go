@@ -2,7 +2,6 @@ package metrics
 
 import (
 	"cmp"
-	"container/list"
 	"slices"
 	"sync"
 
@@ -10,6 +9,7 @@ import (
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
+	"llmos/proto/util/lru"
 	"llmos/server/hang"
 )
 
@@ -23,8 +23,7 @@ const maxTrackedTasks = 65536
 // ProgressTable stores the latest progress report of each task. It is safe for concurrent use.
 type ProgressTable struct {
 	mu    sync.Mutex
-	tasks map[string]*list.Element
-	order *list.List // of *progressEntry, most recently updated first
+	tasks lru.Cache[string, *progressEntry] // by task ID; only a report counts as a use
 }
 
 // progressEntry is the progress of one task. Times are in milliseconds, by the agent's clock.
@@ -40,14 +39,14 @@ const stepDurationSmoothing = 0.2
 
 // NewProgressTable returns an empty table.
 func NewProgressTable() *ProgressTable {
-	return &ProgressTable{tasks: map[string]*list.Element{}, order: list.New()}
+	return &ProgressTable{}
 }
 
 // Len returns the number of tasks in the table.
 func (t *ProgressTable) Len() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.order.Len()
+	return t.tasks.Len()
 }
 
 // Record stores the progress reports sent by a node. Reports for tasks that are not on that node
@@ -77,18 +76,13 @@ func (t *ProgressTable) Record(s *state.State, nodeID string, all []*pb.Progress
 }
 
 func (t *ProgressTable) upsert(p *pb.Progress) {
-	e, known := t.tasks[p.TaskId]
+	e, known := t.tasks.Get(p.TaskId)
 	if !known {
-		e = t.order.PushFront(&progressEntry{})
-		t.tasks[p.TaskId] = e
-		if t.order.Len() > maxTrackedTasks {
-			oldest := t.order.Back()
-			delete(t.tasks, oldest.Value.(*progressEntry).latest.TaskId)
-			t.order.Remove(oldest)
-		}
+		e = &progressEntry{}
+		t.tasks.Put(p.TaskId, e, 1)
+		t.tasks.Trim(maxTrackedTasks, nil)
 	}
-	e.Value.(*progressEntry).update(p)
-	t.order.MoveToFront(e)
+	e.update(p)
 }
 
 // update stores p. If the step has advanced, it also updates the step duration.
@@ -148,8 +142,8 @@ func (t *ProgressTable) forEachJobTask(s *state.State, jobID string, f func(*pro
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for task := range s.JobTasks(jobID, job.Epoch) {
-		if e, ok := t.tasks[task.Id]; ok {
-			f(e.Value.(*progressEntry))
+		if e, ok := t.tasks.Peek(task.Id); ok {
+			f(e)
 		}
 	}
 }

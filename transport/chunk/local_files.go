@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 
+	"llmos/proto/util/lru"
 	"llmos/transport/codec"
 )
 
@@ -24,7 +25,7 @@ type LocalFiles struct {
 	checksums   []Checksum    // by chunk, as computed by HashListing
 	cache       *hashCache
 	mu          sync.Mutex
-	recentPacks []cachedPack // LRU cache, most recently used last
+	recentPacks lru.Cache[int, *VirtualTar] // layouts by manifest entry
 }
 
 // HashListing hashes the listed files and builds their manifest without copying any data. If onRead

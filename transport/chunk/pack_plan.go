@@ -3,7 +3,6 @@ package chunk
 import (
 	"fmt"
 	"hash/crc32"
-	"slices"
 )
 
 // maxCachedPacks is the number of pack layouts to cache. Only a few packs are read at the same
@@ -13,12 +12,6 @@ const maxCachedPacks = 4
 // plannedPack is a pack that is generated on demand instead of written to disk. The pack holds the
 // listing entries [first, last) and their enclosing directories.
 type plannedPack struct{ first, last int32 }
-
-// cachedPack is the computed layout of a plannedPack.
-type cachedPack struct {
-	*VirtualTar
-	file int // index in Manifest.Entries
-}
 
 // Parameters of HashEditedListing.
 const (
@@ -66,20 +59,15 @@ func (l *LocalFiles) planPacks(small bool) {
 func (l *LocalFiles) openPack(file int) (*VirtualTar, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	at := slices.IndexFunc(l.recentPacks, func(v cachedPack) bool { return v.file == file })
-	if at >= 0 {
-		v := l.recentPacks[at]
-		l.recentPacks = append(slices.Delete(l.recentPacks, at, at+1), v)
-		return v.VirtualTar, nil
+	if v, ok := l.recentPacks.Get(file); ok {
+		return v, nil
 	}
 	v, err := l.listing.NewVirtualTar(int(l.packs[file].first), int(l.packs[file].last))
 	if err != nil {
 		return nil, err
 	}
-	if len(l.recentPacks) == maxCachedPacks {
-		l.recentPacks = slices.Delete(l.recentPacks, 0, 1)
-	}
-	l.recentPacks = append(l.recentPacks, cachedPack{v, file})
+	l.recentPacks.Put(file, v, 1)
+	l.recentPacks.Trim(maxCachedPacks, nil)
 	return v, nil
 }
 

@@ -1,13 +1,12 @@
 package swarm
 
 import (
-	"cmp"
-	"container/list"
 	"context"
 	"os"
 	"sync"
 	"sync/atomic"
 
+	"llmos/proto/util/lru"
 	"llmos/transport/chunk"
 	"llmos/transport/codec"
 )
@@ -114,14 +113,12 @@ type frameCache struct {
 	shared   atomic.Bool // some content has several transfers; if false, unsharedFrameCacheBytes applies
 
 	mu       sync.Mutex
-	frames   map[frameKey]*list.Element // element values are *frame
-	order    *list.List                 // oldest first
-	bytes    int
-	inFlight map[frameKey]chan struct{} // frames being built; closed on success or failure
+	frames   lru.Cache[frameKey, *frame] // only put counts as a use; the cost is the buffer's capacity
+	inFlight map[frameKey]chan struct{}  // frames being built; closed on success or failure
 }
 
 func newFrameCache(max int) *frameCache {
-	return &frameCache{maxBytes: max, frames: map[frameKey]*list.Element{}, order: list.New(), inFlight: map[frameKey]chan struct{}{}}
+	return &frameCache{maxBytes: max, inFlight: map[frameKey]chan struct{}{}}
 }
 
 // has reports whether the cache holds a frame for a receiver with the given delta base.
@@ -131,30 +128,34 @@ func (c *frameCache) has(key frameKey, base chunk.Digest) bool {
 	return c.usableFrameLocked(key, base) != nil
 }
 
-// usableFrameLocked is like elementLocked, but ignores a whole chunk whose encoder lacked base. A delta
+// usableFrameLocked is like lookupLocked, but ignores a whole chunk whose encoder lacked base. A delta
 // could be much smaller than such a frame.
 func (c *frameCache) usableFrameLocked(key frameKey, base chunk.Digest) *frame {
-	e := c.elementLocked(key, base)
-	if e == nil {
+	f := c.lookupLocked(key, base)
+	if f == nil {
 		return nil
 	}
-	f := e.Value.(*frame)
 	if base != (chunk.Digest{}) && f.availableBase != base {
 		return nil
 	}
 	return f
 }
 
-// elementLocked looks up a delta frame against base, then a non-delta frame, then a frame with a
+// lookupLocked looks up a delta frame against base, then a non-delta frame, then a frame with a
 // header tag if key accepts one. c.mu must be held.
-func (c *frameCache) elementLocked(key frameKey, base chunk.Digest) *list.Element {
+func (c *frameCache) lookupLocked(key frameKey, base chunk.Digest) *frame {
 	delta := key
 	key.sparse = false
 	full := key
 	delta.base, delta.headerTag = base, false
 	full.base, full.headerTag = chunk.Digest{}, false
 	key.base = chunk.Digest{}
-	return cmp.Or(c.frames[delta], c.frames[full], c.frames[key])
+	for _, candidate := range [...]frameKey{delta, full, key} {
+		if f, ok := c.frames.Peek(candidate); ok {
+			return f
+		}
+	}
+	return nil
 }
 
 func (c *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
@@ -169,29 +170,19 @@ func (c *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
 func (c *frameCache) put(f *frame) {
 	var out []*frame
 	c.mu.Lock()
-	if e := c.frames[f.frameKey]; e != nil {
-		out = append(out, c.removeLocked(e))
+	if old, ok := c.frames.Remove(f.frameKey); ok {
+		out = append(out, old)
 	}
-	c.frames[f.frameKey] = c.order.PushBack(f.retain())
-	c.bytes += cap(f.bytes)
+	c.frames.Put(f.frameKey, f.retain(), cap(f.bytes))
 	limit := c.maxBytes
 	if !c.shared.Load() { // reusing a few buffers keeps them in the CPU caches
 		limit = min(limit, unsharedFrameCacheBytes)
 	}
-	for c.bytes > limit {
-		out = append(out, c.removeLocked(c.order.Front()))
-	}
+	c.frames.Trim(limit, func(old *frame) { out = append(out, old) })
 	c.mu.Unlock()
 	for _, old := range out {
 		old.release()
 	}
-}
-
-func (c *frameCache) removeLocked(e *list.Element) *frame {
-	f := c.order.Remove(e).(*frame)
-	delete(c.frames, f.frameKey)
-	c.bytes -= cap(f.bytes)
-	return f
 }
 
 // getOrEncode returns a cached frame or builds the frame with encode. Concurrent calls for the same
@@ -234,8 +225,9 @@ func (c *frameCache) evictChunk(key frameKey, base chunk.Digest) {
 	key.headerTag = true
 	var out []*frame
 	c.mu.Lock()
-	for e := c.elementLocked(key, base); e != nil; e = c.elementLocked(key, base) {
-		out = append(out, c.removeLocked(e))
+	for f := c.lookupLocked(key, base); f != nil; f = c.lookupLocked(key, base) {
+		c.frames.Remove(f.frameKey)
+		out = append(out, f)
 	}
 	c.mu.Unlock()
 	for _, f := range out {
@@ -247,9 +239,10 @@ func (c *frameCache) evictChunk(key frameKey, base chunk.Digest) {
 func (c *frameCache) evictContent(d chunk.Digest) {
 	var out []*frame
 	c.mu.Lock()
-	for key, e := range c.frames {
+	for key, f := range c.frames.All() {
 		if key.content == d {
-			out = append(out, c.removeLocked(e))
+			c.frames.Remove(key)
+			out = append(out, f)
 		}
 	}
 	c.mu.Unlock()

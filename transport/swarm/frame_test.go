@@ -96,8 +96,8 @@ func TestFrameCacheStaysWithinByteLimit(t *testing.T) {
 			t.Errorf("has() for frame %d in the full cache = %v, want %v", i, got, want)
 		}
 	}
-	if r.evictContent(chunk.Digest{}); r.bytes != 0 || r.order.Len() != 0 {
-		t.Errorf("the frame cache holds %d bytes after evictContent(), want it empty", r.bytes)
+	if r.evictContent(chunk.Digest{}); r.frames.Cost() != 0 || r.frames.Len() != 0 {
+		t.Errorf("the frame cache holds %d bytes after evictContent(), want it empty", r.frames.Cost())
 	}
 }
 

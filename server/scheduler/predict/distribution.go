@@ -32,8 +32,8 @@ func (h *RuntimeHistory) DistributionGivenAge(k JobKey, ageMS int64) RuntimeDist
 	var chain [numLevels]*runtimeGroup
 	d := RuntimeDistribution{ageMS: float64(max(ageMS, 0))}
 	for i, key := range k.fallbackKeys() {
-		if e := h.groups[key]; e != nil {
-			chain[i] = e.Value.(*runtimeGroup)
+		if group, ok := h.groups.Peek(key); ok {
+			chain[i] = group
 			if d.Source == "" {
 				d.Jobs, d.Source = chain[i].n, levelNames[i]
 			}

@@ -7,10 +7,11 @@
 package predict
 
 import (
-	"container/list"
 	"math"
 	"slices"
 	"strings"
+
+	"llmos/proto/util/lru"
 )
 
 // Limits and weights of RuntimeHistory.
@@ -53,13 +54,11 @@ var levelNames = [numLevels]string{"runs of this job", "the user's jobs of this 
 // RuntimeHistory stores the run times of finished jobs. The zero value is ready to use. A
 // RuntimeHistory is not safe for concurrent use.
 type RuntimeHistory struct {
-	groups map[groupKey]*list.Element // element values are *runtimeGroup
-	lru    list.List                  // most recently observed group first
+	groups lru.Cache[groupKey, *runtimeGroup] // only Observe counts as a use
 }
 
 // runtimeGroup holds the latest run times of a group of similar jobs.
 type runtimeGroup struct {
-	key    groupKey
 	ring   [maxRunsPerGroup]int64
 	n      int     // total number of runs observed
 	sorted []int64 // contents of ring, sorted
@@ -71,24 +70,16 @@ func (h *RuntimeHistory) Observe(k JobKey, runMS int64) {
 	if runMS < 0 {
 		return
 	}
-	if h.groups == nil {
-		h.groups = map[groupKey]*list.Element{}
-	}
 	chain := k.fallbackKeys()
 	for i := numLevels - 1; i >= 0; i-- {
-		e := h.groups[chain[i]]
-		if e == nil {
-			e = h.lru.PushFront(&runtimeGroup{key: chain[i]})
-			h.groups[chain[i]] = e
+		g, ok := h.groups.Get(chain[i])
+		if !ok {
+			g = &runtimeGroup{}
+			h.groups.Put(chain[i], g, 1)
 		}
-		h.lru.MoveToFront(e)
-		e.Value.(*runtimeGroup).add(runMS)
+		g.add(runMS)
 	}
-	for len(h.groups) > maxHistoryGroups {
-		last := h.lru.Back()
-		delete(h.groups, last.Value.(*runtimeGroup).key)
-		h.lru.Remove(last)
-	}
+	h.groups.Trim(maxHistoryGroups, nil)
 }
 
 func (g *runtimeGroup) add(v int64) {
@@ -167,4 +158,4 @@ func (h *RuntimeHistory) PredictRuntime(k JobKey, ageMS int64, progress Progress
 const normalQuantile90 = 1.2816
 
 // GroupCount returns the number of groups in the history.
-func (h *RuntimeHistory) GroupCount() int { return len(h.groups) }
+func (h *RuntimeHistory) GroupCount() int { return h.groups.Len() }
