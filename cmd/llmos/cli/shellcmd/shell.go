@@ -104,7 +104,11 @@ func startShell(ctx context.Context, a *clibase.App, s *clibase.Session, f *shel
 		execcmd.StopOrDetachShellJob(a, s, job, true)
 		return err
 	}
-	a.Eprintf("%s is running; exit the shell to stop the job\n", job)
+	if f.keep {
+		a.Eprintf("%s is running, and continues after you exit the shell; to stop the job, run: llmos stop %s\n", job, job)
+	} else {
+		a.Eprintf("%s is running; exit the shell to stop the job\n", job)
+	}
 	err = execcmd.ExecInTask(ctx, a, s, &pb.ExecStart{JobId: job, Command: args, EndsJob: !f.keep}, true)
 	if !taskattach.IsJobEnding(err) {
 		execcmd.StopOrDetachShellJob(a, s, job, execcmd.ExecExitedOnItsOwn(ctx, err) && !f.keep)
