@@ -9,7 +9,7 @@
 # test/gpu/out), with versions, results and logs, and without tokens or keys. The exit code is 1 if
 # a check failed, and 2 if the script could not test anything.
 #
-# docs/admin/gpu-check.md describes the parts and the LLMOS_CHECK_* environment variables.
+# docs/reference/gpu-check.md describes the parts and the LLMOS_CHECK_* environment variables.
 # shellcheck disable=SC2034 # the files in lib and parts use the variables
 set -u
 root=$(cd "$(dirname "$0")/../.." && pwd) || exit 2

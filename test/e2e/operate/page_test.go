@@ -20,6 +20,7 @@ import (
 
 const (
 	setupPage      = "docs/admin/high-availability.md"
+	upgradePage    = "docs/admin/upgrade.md"
 	recoveryPage   = "docs/admin/recovery.md"
 	monitoringPage = "docs/admin/monitoring.md"
 	auditPage      = "docs/admin/audit.md"
@@ -36,7 +37,7 @@ type step struct {
 var steps = []step{
 	{page: setupPage, section: "Set up the cluster", before: func(tb *testbed) { tb.installOnHost("workstation") },
 		output: `(?s)10\.0\.0\.1:7300.*10\.0\.0\.2:7300.*10\.0\.0\.3:7300.*gpu-1 +ready .*gpu-2 +ready `},
-	{page: recoveryPage, section: "Upgrade the cluster", output: `state version \d`},
+	{page: upgradePage, section: "Upgrade the cluster", output: `state version \d`},
 	{page: recoveryPage, section: "Back up the cluster"},
 	{page: monitoringPage, section: "Prometheus metrics", output: `(?m)^llmos_server_applied_index [1-9]`},
 	{page: setupPage, section: "Replace a failed server", before: func(tb *testbed) { tb.waitForVoters(); tb.destroyHost("10.0.0.3") }},
@@ -106,7 +107,7 @@ func TestAdminGuideCommandsRunOnRealCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	var all []manual.Block
-	for _, name := range []string{setupPage, recoveryPage, monitoringPage, auditPage} {
+	for _, name := range []string{setupPage, upgradePage, recoveryPage, monitoringPage, auditPage} {
 		page, err := manual.Read(name)
 		if err != nil {
 			t.Fatal(err)
