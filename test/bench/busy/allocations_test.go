@@ -19,7 +19,7 @@ func TestAllocationsAndBytesPerItemDoNotGrowWithTheCluster(t *testing.T) {
 	const smallNodes, largeNodes = 20, 80
 	small := countAllocations(t, smallNodes)
 	large := countAllocations(t, largeNodes)
-	for _, violation := range checkGrowth(small, large, "allocations") {
+	for _, violation := range checkGrowth(small, large, "allocations", maxGrowth) {
 		t.Error(violation)
 	}
 }

@@ -1,4 +1,4 @@
-# Purpose: fail if an event costs the server over twice as much per affected item at 2,000 nodes as at 200
+# Purpose: compare what an event costs the server for each affected item at 2,000 nodes and at 200
 # Options: NODES=n or NODES=small,large; ONLY=event,event; RANKS_PER_NODE=n; REPLACE=1 for a gang with on_failure: replace; PROFILES=DIR
 
 run:

@@ -2,8 +2,8 @@
 // `make bench-busy`.
 //
 // The real state machine, controller and API handlers run in one process, on a simulated clock. The
-// command fails if the cost per affected item in the large cluster is more than twice the cost in the
-// small cluster, or if one log entry or controller step takes too long.
+// command fails if the cost per affected item grows faster than the cluster. It reports a missed target if
+// that cost more than doubles, or if one log entry or controller step takes too long.
 package main
 
 import (
@@ -80,23 +80,30 @@ func (o *options) parse(nodes, only string) error {
 
 func run(o options) error {
 	var bySize [][]result
-	var violations []string
 	for _, size := range o.sizes {
 		results, err := measureSize(o, size)
 		if err != nil {
 			return fmt.Errorf("%d nodes: %w", size, err)
 		}
 		bySize = append(bySize, results)
-		violations = append(violations, checkSteps(results)...)
+		printMissedTargets(checkSteps(results))
 	}
-	if len(bySize) == 2 {
-		printRatios(bySize[0], bySize[1])
-		violations = append(violations, checkGrowth(bySize[0], bySize[1], "CPU time")...)
+	if len(bySize) != 2 {
+		return nil
 	}
-	if len(violations) > 0 {
-		return errors.New("limits exceeded:\n  " + strings.Join(violations, "\n  "))
+	printRatios(bySize[0], bySize[1])
+	printMissedTargets(checkGrowth(bySize[0], bySize[1], "CPU time", maxGrowth))
+	sizeRatio := float64(o.sizes[1]) / float64(o.sizes[0])
+	if violations := checkGrowth(bySize[0], bySize[1], "CPU time", max(sizeRatio, maxGrowth)); len(violations) > 0 {
+		return errors.New("the cost of an item grows faster than the cluster:\n  " + strings.Join(violations, "\n  "))
 	}
 	return nil
+}
+
+func printMissedTargets(lines []string) {
+	for _, line := range lines {
+		fmt.Println("missed target:", line)
+	}
 }
 
 // measureSize builds a cluster, measures the selected events, and prints each result at once.

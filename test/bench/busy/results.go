@@ -30,14 +30,14 @@ func growth(small, large float64) float64 {
 }
 
 // checkGrowth returns one line for each cost per item that grows too much.
-func checkGrowth(small, large []result, costName string) []string {
+func checkGrowth(small, large []result, costName string, limit float64) []string {
 	var violations []string
 	for i, l := range large {
 		s := small[i]
 		check := func(name string, factor float64) {
-			if factor > maxGrowth {
-				violations = append(violations, fmt.Sprintf("%s: %s per item: %.1f times as much at %d nodes as at %d, want at most %d",
-					l.event, name, factor, l.nodes, s.nodes, maxGrowth))
+			if factor > limit {
+				violations = append(violations, fmt.Sprintf("%s: %s per item: %.1f times as much at %d nodes as at %d, want at most %g",
+					l.event, name, factor, l.nodes, s.nodes, limit))
 			}
 		}
 		check(costName, growth(s.costPerItem(), l.costPerItem()))

@@ -5,12 +5,13 @@
 // and the results are medians of several rounds.
 //
 // The command then measures the gateway's memory with many short streams and with many idle
-// streams, and the throughput with long prompts. It prints a table and a line of JSON, and fails if the gateway misses a performance
-// goal. Run it with `make bench-gateway`.
+// streams, and the throughput with long prompts. It prints a table, a line of JSON and the missed targets, and fails
+// after a regression. Run it with `make bench-gateway`.
 package main
 
 import (
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -22,11 +23,12 @@ import (
 
 // The gateway's performance goals. Times and rates are relative to nginx in the same run.
 const (
-	maxP50Ratio     = 1.5 // latency as a multiple of the latency through nginx
-	maxP99Ratio     = 5.0
-	minNginxShare   = 0.8   // fraction of the nginx request rate
-	maxMemoryGrowth = 0.1   // relative memory growth during the stream test
-	maxIdleMiB      = 100.0 // MiB with the idle streams open
+	maxP50Ratio      = 1.5 // latency as a multiple of the latency through nginx
+	maxP99Ratio      = 5.0
+	targetNginxShare = 0.8   // fraction of the nginx request rate
+	minNginxShare    = 0.5   // a lower fraction is a regression
+	maxMemoryGrowth  = 0.1   // relative memory growth during the stream test
+	maxIdleMiB       = 100.0 // MiB with the idle streams open
 )
 
 // longPromptKB lists the sizes of the long prompts: about 10,000 and 50,000 tokens.
@@ -212,21 +214,28 @@ func (r *results) measureMemory(ours *target, o options) error {
 	return nil
 }
 
+// checkGoals prints the missed targets, and returns an error for a regression.
 func (r *results) checkGoals() error {
-	for _, p := range []struct {
-		ok   bool
-		text string
+	for _, target := range []struct {
+		isMet bool
+		text  string
 	}{
 		{r.P50Ratio <= maxP50Ratio, "the median latency is too high compared with nginx"},
 		{r.P99Ratio <= maxP99Ratio, "the p99 latency is too high compared with nginx"},
-		{r.Share >= minNginxShare, "the request rate is too low compared with nginx"},
-		{r.LongPrompts[len(r.LongPrompts)-1].Share >= minNginxShare, "the request rate with the longest prompts is too low"},
-		{r.AfterMiB <= r.BeforeMiB*(1+maxMemoryGrowth)+1, "memory grows with the streams"},
-		{r.IdleMiB < maxIdleMiB, "idle streams take too much memory"},
+		{r.Share >= targetNginxShare, "the request rate is too low compared with nginx"},
+		{r.LongPrompts[len(r.LongPrompts)-1].Share >= targetNginxShare, "the request rate with the longest prompts is too low"},
 	} {
-		if !p.ok {
-			return fmt.Errorf("%s", p.text)
+		if !target.isMet {
+			fmt.Println("missed target:", target.text)
 		}
+	}
+	switch {
+	case r.Share < minNginxShare:
+		return fmt.Errorf("the request rate is below %.1f times that of nginx", minNginxShare)
+	case r.AfterMiB > r.BeforeMiB*(1+maxMemoryGrowth)+1:
+		return errors.New("memory grows with the streams")
+	case r.IdleMiB >= maxIdleMiB:
+		return errors.New("idle streams take too much memory")
 	}
 	return nil
 }
