@@ -19,7 +19,7 @@ import (
 // TestJupyterExampleMatchesNotebookCommand checks that deploy/jobs/jupyterlab.yaml starts the same
 // job as llmos notebook, and that the command recognizes that job as a notebook.
 func TestJupyterExampleMatchesNotebookCommand(t *testing.T) {
-	path, err := filepath.Abs("../../../deploy/jobs/jupyterlab.yaml")
+	path, err := filepath.Abs("../../../../deploy/jobs/jupyterlab.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
