@@ -1,8 +1,8 @@
-// Package cli implements the commands of the llmos binary: flags, RPCs and output.
+// Package cli assembles the command tree of the llmos binary.
 //
-// Each command or command group has a file of the same name and is built by a method of app. A
-// larger command has additional files with the command name as a prefix. root.go lists all
-// commands, and session.go connects to the cluster. Package daemon implements the daemon commands.
+// root.go lists all commands. The subpackages whose names end in cmd implement the client commands,
+// and package daemon implements the daemon commands. Package clibase holds the code that all client
+// commands share. The tests in this package span several command groups.
 package cli
 
 import (

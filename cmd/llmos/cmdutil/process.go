@@ -1,5 +1,5 @@
-// Package cmdutil holds the process environment, errors and argument checks that package cli shares
-// with the packages that implement some of its commands.
+// Package cmdutil holds the process environment, errors and argument checks that the client commands
+// share with other commands, such as the daemons.
 package cmdutil
 
 import (
