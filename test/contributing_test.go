@@ -21,7 +21,7 @@ func readContributing(t *testing.T) string {
 	return string(text)
 }
 
-// TestFunctionsNamedInContributingGuideExist checks that each file in the walkthrough in
+// TestFunctionsNamedInContributingGuideExist checks that each file in the walkthroughs in
 // CONTRIBUTING.md declares the functions that are listed next to the file.
 func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 	declared := map[string][]string{}
@@ -32,7 +32,14 @@ func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 			}
 		}
 	}
-	_, section, _ := strings.Cut(readContributing(t), "\n### Life of a job\n")
+	for _, heading := range []string{"Life of a job", "Life of a checkpoint"} {
+		checkWalkthrough(t, heading, declared)
+	}
+}
+
+// checkWalkthrough checks the table under heading. declared maps each file to its functions.
+func checkWalkthrough(t *testing.T, heading string, declared map[string][]string) {
+	_, section, _ := strings.Cut(readContributing(t), "\n### "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	checked := 0
 	for line := range strings.Lines(section) {
@@ -49,20 +56,26 @@ func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 		}
 	}
 	if checked == 0 {
-		t.Error(`CONTRIBUTING.md lists no functions under "Life of a job", want a table of them`)
+		t.Errorf("CONTRIBUTING.md lists no functions under %q, want a table of them", heading)
 	}
 }
 
 // TestPathsInContributingGuideExist checks that every file and directory named in CONTRIBUTING.md
-// exists.
+// and .ci/README.md exists.
 func TestPathsInContributingGuideExist(t *testing.T) {
-	for _, span := range codeSpan.FindAllStringSubmatch(readContributing(t), -1) {
-		path := span[1]
-		if _, ours := layers[firstPathElement(path)]; !ours {
-			continue
+	for _, page := range []string{"CONTRIBUTING.md", ".ci/README.md"} {
+		text, err := os.ReadFile(filepath.Join("..", page))
+		if err != nil {
+			t.Fatal(err)
 		}
-		if _, err := os.Stat(filepath.Join("..", path)); err != nil {
-			t.Errorf("CONTRIBUTING.md names %s, which does not exist; update the guide", path)
+		for _, span := range codeSpan.FindAllStringSubmatch(string(text), -1) {
+			path := span[1]
+			if _, ours := layers[firstPathElement(path)]; !ours {
+				continue
+			}
+			if _, err := os.Stat(filepath.Join("..", path)); err != nil {
+				t.Errorf("%s names %s, which does not exist; update the page", page, path)
+			}
 		}
 	}
 }

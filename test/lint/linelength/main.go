@@ -1,4 +1,4 @@
-// Linelength rejects new Go lines that are wider than 140 columns. A tab counts as 4 columns.
+// Command linelength rejects new Go lines that are wider than 140 columns. A tab counts as 4 columns.
 //
 //	go run ./test/lint/linelength
 //
