@@ -17,7 +17,8 @@ func TestManualStaysWithinWordLimit(t *testing.T) {
 		}
 	}
 	if words > maxGuideWords {
-		t.Errorf("the manual has %d words outside docs/reference, want at most %d; move detailed rules to the reference", words, maxGuideWords)
+		t.Errorf("the manual has %d words outside docs/reference, want at most %d; move detailed rules to the reference",
+			words, maxGuideWords)
 	}
 }
 
