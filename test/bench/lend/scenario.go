@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	pb "llmos/proto/llmos/v1"
 	"llmos/cmd/llmos/plot"
+	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
 )

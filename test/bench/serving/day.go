@@ -3,8 +3,8 @@ package main
 import (
 	"fmt"
 
-	pb "llmos/proto/llmos/v1"
 	"llmos/cmd/llmos/plot"
+	pb "llmos/proto/llmos/v1"
 )
 
 // service configures one simulated day of a service.
