@@ -26,32 +26,21 @@ func (f *findings) checkDirectories(s AgentSettings, r Facts) {
 	d := r.DataDir
 	switch {
 	case d.UnwritableDir != "":
-		f.addFailure("data directory",
-			"run the agent as root, or set --data-dir to a directory that the agent can write to",
-			"cannot create %s: this user has no permission to write to %s", s.DataDir, d.UnwritableDir)
+		f.addFailure("data folder", "run the agent as root, or set --data-dir to a directory that the agent can write to", "cannot create %s: this user has no permission to write to %s", s.DataDir, d.UnwritableDir)
 	case d.UntraversableDir != "" && (r.Trial == nil || r.Trial.Err != nil): // an ACL can grant access
-		f.addFailure("data directory",
-			"run sudo chmod o+x "+d.UntraversableDir+", or choose another directory with --data-dir",
-			"tasks run as user %s, which has no permission to traverse %s to reach %s", r.TaskUser.Name, d.UntraversableDir, s.DataDir)
+		f.addFailure("data folder", "run sudo chmod o+x "+d.UntraversableDir+", or choose another directory with --data-dir", "tasks run as user %s, which has no permission to traverse %s to reach %s", r.TaskUser.Name, d.UntraversableDir, s.DataDir)
 	case d.Total > 0 && d.Free < minDiskBytes:
-		f.addFailure("data directory",
-			"free disk space, or choose another disk with --data-dir",
-			"%s has only %s free", s.DataDir, humanize.WholeBytes(d.Free))
+		f.addFailure("data folder", "free disk space, or choose another disk with --data-dir", "%s has only %s free", s.DataDir, humanize.WholeBytes(d.Free))
 	case d.Total > 0 && d.Total < smallRootDiskBytes && d.OtherDiskFree >= largerDiskFactor*d.Total:
-		f.addWarning("data directory",
-			"set --data-dir to a directory in "+d.OtherDisk+"; the directory stores images, models and checkpoints",
+		f.addWarning("data folder", "set --data-dir to a directory in "+d.OtherDisk+"; the directory stores images, models and checkpoints",
 			"%s is on the root disk, which has %s, but %s has %s free", s.DataDir, humanize.WholeBytes(d.Total), d.OtherDisk, humanize.WholeBytes(d.OtherDiskFree))
 	case d.Total > 0 && d.Free < recommendedDiskBytes:
-		f.addWarning("data directory",
-			"choose a larger disk with --data-dir; the directory stores images, models and checkpoints",
-			"%s has only %s free of %s", s.DataDir, humanize.WholeBytes(d.Free), humanize.WholeBytes(d.Total))
+		f.addWarning("data folder", "choose a larger disk with --data-dir; the directory stores images, models and checkpoints", "%s has only %s free of %s", s.DataDir, humanize.WholeBytes(d.Free), humanize.WholeBytes(d.Total))
 	default:
-		f.addOK("data directory", "%s, with %s free", s.DataDir, humanize.WholeBytes(d.Free))
+		f.addOK("data folder", "%s, with %s free", s.DataDir, humanize.WholeBytes(d.Free))
 	}
 	if d.Mount.NoExec {
-		f.addWarning("data directory",
-			"mount the file system without noexec",
-			"%s is on a file system that is mounted noexec, so tasks cannot load the code that Triton and PyTorch compile", s.DataDir)
+		f.addWarning("data folder", "mount the file system without noexec", "%s is on a file system that is mounted noexec, so tasks cannot load the code that Triton and PyTorch compile", s.DataDir)
 	}
 	if r.Tmp.NoExec {
 		f.addWarning("/tmp", "run sudo mount -o remount,exec /tmp, and remove noexec from /etc/fstab", "/tmp is mounted noexec, so installers and compilers that run programs from /tmp fail")

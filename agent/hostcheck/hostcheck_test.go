@@ -155,32 +155,31 @@ func TestRecordedHostReportsMatchGoldenFiles(t *testing.T) {
 	}
 }
 
-const manualPagePath = "../../docs/reference/nodes.md"
+const adminGuidePath = "../../docs/admin/nodes.md"
 
 // rewriteGoldenAndGuide rewrites a golden file, and replaces the copy of its old text in the guide.
 func rewriteGoldenAndGuide(t *testing.T, golden, text string) {
 	t.Helper()
-	page, err := os.ReadFile(manualPagePath)
+	page, err := os.ReadFile(adminGuidePath)
 	old, errOld := os.ReadFile(golden)
 	if errOld == nil && len(old) > 0 {
-		err = errors.Join(err, os.WriteFile(manualPagePath, []byte(strings.Replace(string(page), string(old), text, 1)), 0o644))
+		err = errors.Join(err, os.WriteFile(adminGuidePath, []byte(strings.Replace(string(page), string(old), text, 1)), 0o644))
 	}
 	if err := errors.Join(err, os.WriteFile(golden, []byte(text), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestHostCheckExampleInDocsMatchesGoldenFile(t *testing.T) {
-	page, err := os.ReadFile(manualPagePath)
+func TestHostCheckExamplesInDocsMatchGoldenFiles(t *testing.T) {
+	page, err := os.ReadFile(adminGuidePath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	printed, err := os.ReadFile(filepath.Join("testdata", "h100.golden"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(string(page), "\n```text\n"+string(printed)+"```\n") {
-		t.Errorf("%s lacks the report for host h100, want it to contain:\n%s", manualPagePath, printed)
+	for _, host := range []string{"h100", "neglected"} {
+		printed, err := os.ReadFile(filepath.Join("testdata", host+".golden"))
+		if err != nil || !strings.Contains(string(page), "\n```text\n"+string(printed)+"```\n") {
+			t.Errorf("the admin guide lacks the report for host %s (error %v), want it to contain:\n%s", host, err, printed)
+		}
 	}
 }
 
@@ -251,9 +250,8 @@ func TestEachHostMisconfigurationIsReported(t *testing.T) {
 		{"persistence", []string{"nvidia-smi.xml", `<l><gpu><persistence_mode>Disabled</persistence_mode></gpu></l>`}, "warning persistence mode is off, so a job waits several seconds for an idle GPU to initialize"},
 		{"shared memory", []string{"proc/self/mountinfo", "29 30 0:26 / /dev/shm rw - tmpfs tmpfs rw,size=65536k\n"}, "warning /dev/shm has only 64 MiB; PyTorch data loaders fail with a bus error when it is full"},
 		{"/tmp", []string{"proc/self/mountinfo", "31 30 0:27 / /tmp rw,nosuid,noexec - tmpfs tmpfs rw\n"}, "warning /tmp is mounted noexec, so installers and compilers that run programs from /tmp fail"},
-		{"data directory", []string{"proc/self/mountinfo", "31 30 0:27 / /var rw,noexec - ext4 /dev/sda2 rw\n"},
-			"ok /var/lib/llmos/agent, with 2980 GiB free\n" +
-				"warning /var/lib/llmos/agent is on a file system that is mounted noexec, so tasks cannot load the code that Triton and PyTorch compile"},
+		{"data folder", []string{"proc/self/mountinfo", "31 30 0:27 / /var rw,noexec - ext4 /dev/sda2 rw\n"}, "ok /var/lib/llmos/agent, with 2980 GiB free\n" +
+			"warning /var/lib/llmos/agent is on a file system that is mounted noexec, so tasks cannot load the code that Triton and PyTorch compile"},
 		{"open files", []string{"proc/self/limits", "Max open files 1024 4096 files"}, "warning the open file limit is 4096, which is too low for data loaders and servers"},
 		{"task ports", []string{"proc/net/tcp", " 0: 0100007F:5BA0 00000000:0000 0A\n 1: 0100007F:5BA1 0100007F:0016 01\n"}, "warning 23456 in the task port range 20000-29999 is in use; a task that is assigned such a port fails"},
 		{"port 7301", []string{"proc/net/tcp6", " 0: 00000000000000000000000000000000:1C85 0:0 0A\n"}, "warning the port is in use, possibly by an agent that is already running on this host"},
@@ -295,18 +293,14 @@ func TestHostCheckFindingsDependOnAgentSettings(t *testing.T) {
 		{"Landlock", func(s *AgentSettings) { s.NoLandlock = true }, "", "warning the sandbox is disabled, so tasks of one Unix user are not isolated from each other"},
 		{"Landlock", func(*AgentSettings) {}, "landlock 6", "ok isolates the tasks of different jobs, even under one Unix user"},
 		{"queue isolation", func(*AgentSettings) {}, "me ann 1001 1001", "warning isolated queues cannot use this host, because the agent does not run as root"},
-		{"data directory", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 21000000000 98000000000",
-			"warning /var/lib/llmos/agent has only 19 GiB free of 91 GiB"},
+		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 21000000000 98000000000", "warning /var/lib/llmos/agent has only 19 GiB free of 91 GiB"},
 		{"server", func(s *AgentSettings) { s.Join = []string{"10.0.0.1:7300", "10.0.0.2:7300"} }, "", "ok 1 server in --join is reachable\nfault 10.0.0.2:7300 is unreachable"},
 		{"user", func(s *AgentSettings) { s.User = "" }, "", "warning tasks that do not specify a user run as root"},
 		{"containers", func(s *AgentSettings) { s.RuntimeSocket = "/run/other.sock" }, "", "warning /run/other.sock is not a socket, so jobs with an image cannot run on this host"},
 		{"device files", func(*AgentSettings) {}, "me ann 1001 1001", "fault /dev/nvidia-uvm, which CUDA requires, is missing"},
-		{"data directory", func(s *AgentSettings) { s.DataDir = "/root/llmos" }, "file / 0755 0 0\nfile /root 0700 0 0",
-			"fault tasks run as user train, which has no permission to traverse /root to reach /root/llmos"},
-		{"data directory", func(*AgentSettings) {}, "me ann 1001 1001\nfile / 0755 0 0\nfile /var 0755 0 0",
-			"fault cannot create /var/lib/llmos/agent: this user has no permission to write to /var"},
-		{"data directory", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 1000000 9000000000",
-			"fault /var/lib/llmos/agent has only 976 KiB free"},
+		{"data folder", func(s *AgentSettings) { s.DataDir = "/root/llmos" }, "file / 0755 0 0\nfile /root 0700 0 0", "fault tasks run as user train, which has no permission to traverse /root to reach /root/llmos"},
+		{"data folder", func(*AgentSettings) {}, "me ann 1001 1001\nfile / 0755 0 0\nfile /var 0755 0 0", "fault cannot create /var/lib/llmos/agent: this user has no permission to write to /var"},
+		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 1000000 9000000000", "fault /var/lib/llmos/agent has only 976 KiB free"},
 	} {
 		h, s := loadRecordedHost(t, "h100"), defaultAgentSettings("train")
 		if c.name == "device files" {
@@ -355,7 +349,7 @@ func TestSmallRootDiskBesideLargeLocalDiskIsReported(t *testing.T) {
 			return 80 << 30, 100 << 30
 		}
 		s := defaultAgentSettings("train")
-		got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(t.Context(), s)), "data directory"), "\n")
+		got := strings.Join(formatFindingsOfCheck(Evaluate(s, h.CollectFacts(t.Context(), s)), "data folder"), "\n")
 		if strings.Contains(got, "is on the root disk") != wantWarning {
 			t.Errorf("with a large %s disk, the findings are %q, want a warning about the root disk: %v", fsType, got, wantWarning)
 		}

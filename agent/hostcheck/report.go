@@ -27,10 +27,18 @@ func WriteReport(w io.Writer, list []Finding, asJSON bool, width int, colored bo
 	return err
 }
 
+// displayName returns the name of a finding for people. Programs match the names in the JSON, so those never change.
+func displayName(f Finding) string {
+	if f.Name == "data folder" {
+		return "data directory"
+	}
+	return f.Name
+}
+
 func formatFindings(list []Finding, width int, colored bool) string {
 	states, names := 0, 0
 	for _, f := range list {
-		states, names = max(states, len(f.Severity)), max(names, len(f.Name))
+		states, names = max(states, len(f.Severity)), max(names, len(displayName(f)))
 	}
 	var b strings.Builder
 	indent := strings.Repeat(" ", states+names+4)
@@ -39,7 +47,7 @@ func formatFindings(list []Finding, width int, colored bool) string {
 		if colored {
 			state = "\x1b[" + severityColors[f.Severity] + "m" + state + "\x1b[0m"
 		}
-		fmt.Fprintf(&b, "%s%s  %-*s  %s\n", state, strings.Repeat(" ", states-len(f.Severity)), names, f.Name,
+		fmt.Fprintf(&b, "%s%s  %-*s  %s\n", state, strings.Repeat(" ", states-len(f.Severity)), names, displayName(f),
 			strings.Join(wrapText(f.Message, max(width-len(indent), minMessageWidth)), "\n"+indent))
 		if f.Remedy != "" {
 			fmt.Fprintf(&b, "%s-> %s\n", indent, f.Remedy)
