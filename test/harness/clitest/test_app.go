@@ -13,6 +13,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 )
 
+// Rewrite makes CheckGolden update the golden files.
 var Rewrite = flag.Bool("rewrite", false, "update the expected output in testdata")
 
 // FixedNow is the fixed current time in these tests.

@@ -102,6 +102,7 @@ func (s *StubServer) Start(t *testing.T) (a *clibase.App, out, errOut *LockedBuf
 	return ServeOverTLS(t, server, "u-1", func(addr string) { s.Addr = addr })
 }
 
+// HandleRPC records a request, and sends the configured response.
 func (s *StubServer) HandleRPC(_ any, stream grpc.ServerStream) error {
 	name, _ := grpc.MethodFromServerStream(stream)
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(name[1:], "/", ".")))

@@ -19,10 +19,12 @@ func CrashedView(rounds int32) *pb.JobView {
 	return v
 }
 
+// ReplicaView returns the view of replica n of the service chat-1.
 func ReplicaView(n int, state pb.JobState, ready bool, reason string) *pb.ReplicaView {
 	return &pb.ReplicaView{JobId: fmt.Sprintf("chat-1_%d", n), State: state, Reason: reason, Status: &pb.ReplicaStatus{Revision: 1, Ready: ready}}
 }
 
+// JobPending and JobRunning abbreviate the states of replicas.
 const (
 	JobPending = pb.JobState_JOB_STATE_PENDING
 	JobRunning = pb.JobState_JOB_STATE_RUNNING
@@ -43,6 +45,7 @@ func JobView(id string, state pb.JobState, tasks int, secondsAgo int64) *pb.JobV
 	return v
 }
 
+// ExampleJobs returns jobs in several states.
 func ExampleJobs() *pb.ListJobsResponse {
 	running := JobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 95)
 	running.Progress = []*pb.Progress{{Rank: 1, Step: 1}, {Rank: 0, Step: 120, Steps: 400, Values: map[string]float64{"loss": 1.8312, "tokens_per_s": 5400}}}
@@ -58,6 +61,7 @@ func ExampleJobs() *pb.ListJobsResponse {
 	return &pb.ListJobsResponse{Jobs: []*pb.JobView{running, wide, pending, failed, done}}
 }
 
+// ExampleNodes returns a ready, a silent and a lost node.
 func ExampleNodes() *pb.ListNodesResponse {
 	device := func(id, model string, index int32, health pb.DeviceHealth) *pb.Device {
 		return &pb.Device{Id: id, Kind: "gpu", Model: model, Index: index, Health: health}
@@ -77,6 +81,7 @@ func ExampleNodes() *pb.ListNodesResponse {
 	}}
 }
 
+// ExampleClusterStatus returns a cluster with three servers, one of which is unreachable.
 func ExampleClusterStatus() *pb.ClusterStatus {
 	return &pb.ClusterStatus{ClusterId: "c-1", Name: "lab", LeaderId: "s-1", LeaderAddr: "10.0.0.1:7300", Term: 4, AppliedIndex: 120,
 		NodesReady: 2, NodesTotal: 3, DevicesFree: 3, DevicesTotal: 4, JobsRunning: 2, JobsPending: 1,

@@ -18,7 +18,8 @@ import (
 
 const (
 	userIDRandomBytes = 6
-	LoginTimeout      = 30 * time.Second
+	// LoginTimeout is the default time limit of a login.
+	LoginTimeout = 30 * time.Second
 )
 
 const loginLong = `Log in to a cluster and save your credentials on this machine.
@@ -101,6 +102,7 @@ func (f *LoginFlow) loginWithToken(ctx context.Context, text string) error {
 	return nil
 }
 
+// NewUserID returns a random ID for a new user.
 func NewUserID() string {
 	b := make([]byte, userIDRandomBytes)
 	_, _ = rand.Read(b) // crypto/rand.Read never returns an error

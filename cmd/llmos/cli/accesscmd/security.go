@@ -15,6 +15,7 @@ import (
 // maxObjectsShown is the number of affected objects that the text output lists for one finding.
 const maxObjectsShown = 10
 
+// SecurityCommand returns the command llmos security.
 func SecurityCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "security", Short: "Check whether the cluster is safe for several teams",

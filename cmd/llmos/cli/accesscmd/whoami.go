@@ -11,6 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// WhoamiCommand returns the command llmos whoami.
 func WhoamiCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "whoami", Short: "Show your user name, roles and cluster",
 		Args:    clibase.RequireArgCount(0, 0, "no arguments"),

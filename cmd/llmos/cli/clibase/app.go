@@ -18,7 +18,8 @@ import (
 const (
 	MaxOutputWidth       = 100 // columns; limits tables on a terminal
 	DefaultTerminalWidth = 80  // used if the terminal size is unavailable
-	MinTerminalWidth     = 40
+	// MinTerminalWidth is the least number of columns that the output assumes.
+	MinTerminalWidth = 40
 )
 
 // App holds the process environment of the commands: standard streams, environment variables and
@@ -44,6 +45,7 @@ type App struct {
 	StopsOnInterrupt bool            // set by --stop-on-interrupt
 }
 
+// NewApp returns the environment of the running process.
 func NewApp() *App {
 	return &App{
 		In: os.Stdin, Out: filterIfTerminal(os.Stdout), ErrOut: filterIfTerminal(os.Stderr),
@@ -83,27 +85,36 @@ func (a *App) Getenv(name string) string {
 	return v
 }
 
-// Printf and eprintf print a message. They add the user's cluster flags to the commands that the message
+// Printf prints a message. It adds the user's cluster flags to the commands that the message
 // suggests, so one call must print a whole command.
-func (a *App) Printf(format string, args ...any)  { fmt.Fprintf(a.MessageOut(), format, args...) }
+func (a *App) Printf(format string, args ...any) { fmt.Fprintf(a.MessageOut(), format, args...) }
+
+// Eprintf is like Printf for standard error.
 func (a *App) Eprintf(format string, args ...any) { fmt.Fprintf(a.MessageErrOut(), format, args...) }
 
-// MessageOut and MessageErrOut return the writers of printf and eprintf.
-func (a *App) MessageOut() io.Writer    { return messageWriter{a, a.Out} }
+// MessageOut returns the writer of Printf.
+func (a *App) MessageOut() io.Writer { return messageWriter{a, a.Out} }
+
+// MessageErrOut returns the writer of Eprintf.
 func (a *App) MessageErrOut() io.Writer { return messageWriter{a, a.ErrOut} }
 
-// PrintData and EprintData print text unchanged. They are for data, for the text of users, and for
+// PrintData prints text unchanged. It is for data, for the text of users, and for
 // commands that run on another machine.
-func (a *App) PrintData(format string, args ...any)  { fmt.Fprintf(a.Out, format, args...) }
+func (a *App) PrintData(format string, args ...any) { fmt.Fprintf(a.Out, format, args...) }
+
+// EprintData is like PrintData for standard error.
 func (a *App) EprintData(format string, args ...any) { fmt.Fprintf(a.ErrOut, format, args...) }
 
 // Colorizer adds ANSI colors to text when true. Colors are enabled only on a terminal, and are
 // disabled by NO_COLOR or TERM=dumb.
 type Colorizer bool
 
+// StdoutColorizer returns the Colorizer for standard output.
 func (a *App) StdoutColorizer() Colorizer {
 	return Colorizer(a.OutTTY && a.Getenv("NO_COLOR") == "" && a.Getenv("TERM") != "dumb")
 }
+
+// StderrColorizer returns the Colorizer for standard error.
 func (a *App) StderrColorizer() Colorizer {
 	return Colorizer(a.ErrTTY && a.Getenv("NO_COLOR") == "" && a.Getenv("TERM") != "dumb")
 }
@@ -118,6 +129,7 @@ const (
 	StyleBold   = "1"
 )
 
+// Colorize returns text in the color or style with the given ANSI code.
 func (c Colorizer) Colorize(code, text string) string {
 	if !c || code == "" || text == "" {
 		return text

@@ -17,6 +17,7 @@ type AgeFlag struct {
 	age  time.Duration
 }
 
+// Parse validates the flag --older-than, if the command line has it.
 func (f *AgeFlag) Parse(cmd *cobra.Command) error {
 	if !cmd.Flags().Changed("older-than") {
 		return nil
@@ -47,6 +48,7 @@ func SummarizeNames(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 }
 
+// DeletedVerb returns the verb for the report of a deletion or of its dry run.
 func DeletedVerb(dryRun bool) string {
 	if dryRun {
 		return "would delete"

@@ -19,4 +19,5 @@ func NewParentCommand(use, short string, commands ...*cobra.Command) *cobra.Comm
 // the flag's help.
 var BindFlagToEnv = daemonconfig.BindEnv
 
+// RequireArgCount returns a validator for the number of arguments.
 var RequireArgCount = cmdutil.RequireArgCount

@@ -5,6 +5,7 @@ import (
 	"llmos/cmd/llmos/credentials"
 )
 
+// ContextEnvVar selects the context of a command that has no --context flag.
 const ContextEnvVar = cmdutil.ContextEnvVar
 
 // ListContexts returns the contexts of the client directory that the --client-dir flag selects.

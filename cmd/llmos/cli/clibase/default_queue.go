@@ -26,4 +26,5 @@ func (s *Session) DefaultQueue(ctx context.Context) (string, error) {
 	return jobinput.DefaultQueue(ctx, s)
 }
 
+// DefaultQueueName names the queue of a job for which nothing else selects one.
 const DefaultQueueName = jobinput.DefaultQueueName

@@ -48,6 +48,7 @@ var ExitCodeByKind = map[pb.ErrorKind]int{
 	pb.ErrorKind_ERROR_KIND_INTERNAL:    ExitFailed,
 }
 
+// ExitStatus is an error that only sets the exit code.
 type ExitStatus = cmdutil.ExitStatus
 
 // ReportError prints the message and hint of err and returns the exit code.
@@ -131,6 +132,7 @@ func (s *SpecErrors) hintFor(e *fault.Error) string {
 	return specFieldToFlagReplacer.Replace(e.Fault.Hint)
 }
 
+// InvalidInputf returns the error for an invalid command line or input file.
 func InvalidInputf(format string, args ...any) *fault.Error {
 	return cmdutil.InvalidInputf(format, args...)
 }

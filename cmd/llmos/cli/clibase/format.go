@@ -80,6 +80,7 @@ func JoinWithAnd(words []string) string {
 	return strings.Join(words[:len(words)-1], ", ") + " and " + words[len(words)-1]
 }
 
+// IsOrAre returns the verb for n things.
 func IsOrAre(n int) string {
 	if n == 1 {
 		return "is"
@@ -87,6 +88,7 @@ func IsOrAre(n int) string {
 	return "are"
 }
 
+// FormatCount formats a count as in a job file.
 func FormatCount(n int64) string { return jobspec.FormatCount(n) }
 
 // FormatByteRate formats bytes per second compactly, such as 0, 310, 1.5Ki or 42Mi.
@@ -177,8 +179,10 @@ func FormatLabels(labels map[string]string) string {
 	return cmp.Or(strings.Join(parts, ", "), "-")
 }
 
+// SortedKeys returns the keys of m in ascending order.
 func SortedKeys(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) }
 
+// FormatDateTime formats a Unix time in milliseconds in the user's time zone.
 func (a *App) FormatDateTime(ms int64) string {
 	return time.UnixMilli(ms).In(a.Location).Format(time.DateTime)
 }

@@ -21,6 +21,7 @@ type InputFile struct {
 	Consequence  string // shown if the content is invalid, such as "no queue was changed"
 }
 
+// RelativePathHint is the hint for a local file that does not exist.
 const RelativePathHint = "check the path; a relative path starts from the current directory"
 
 // OpenInputFile opens the file for reading. Canceling ctx interrupts reads.

@@ -44,6 +44,7 @@ func FetchNodeNames(ctx context.Context, s *Session) map[string]string {
 
 const RequestIDBytes = 16 // random bytes, encoded as hex
 
+// NewRequestID returns a random ID, with which the servers apply a repeated request only once.
 func NewRequestID() string {
 	b := make([]byte, RequestIDBytes)
 	_, _ = rand.Read(b) // crypto/rand.Read never returns an error

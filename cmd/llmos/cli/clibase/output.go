@@ -40,6 +40,7 @@ func (f *OutputFormat) String() string {
 	return "table"
 }
 
+// Set implements pflag.Value.
 func (f *OutputFormat) Set(text string) error {
 	if names, list := f.choices(); !slices.Contains(names, text) {
 		return errors.New("the format must be " + list)
@@ -48,8 +49,10 @@ func (f *OutputFormat) Set(text string) error {
 	return nil
 }
 
+// Type implements pflag.Value.
 func (f *OutputFormat) Type() string { return "FORMAT" }
 
+// AddFlag adds the flag -o to cmd.
 func (f *OutputFormat) AddFlag(cmd *cobra.Command) {
 	names, list := f.choices()
 	cmd.Flags().VarP(f, "output", "o", "print the output in this `FORMAT`: "+list)
@@ -66,6 +69,7 @@ func (a *App) PrintResult(f *OutputFormat, m proto.Message, table func()) error 
 	return a.PrintJSON(m)
 }
 
+// PrintJSON prints m with the field names of the .proto files.
 func (a *App) PrintJSON(m proto.Message) error {
 	raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
@@ -90,8 +94,10 @@ type Table struct {
 	Rows            [][]TableCell
 }
 
+// AddRow appends a row.
 func (t *Table) AddRow(cells ...TableCell) { t.Rows = append(t.Rows, cells) }
 
+// PlainCell returns a cell without a color.
 func PlainCell(text string) TableCell { return TableCell{Text: text} }
 
 // Render formats the table. Lines are limited to width columns, or unlimited if width is 0.
@@ -138,6 +144,7 @@ func (a *App) RenderTable(t *Table, width int) string {
 	return shown.Render(width, a.StdoutColorizer())
 }
 
+// TruncateText and SanitizeLine prepare text for one line of a terminal.
 var TruncateText, SanitizeLine = display.Truncate, display.SanitizeLine
 
 // PrintWarnings prints a server's warnings to standard error.

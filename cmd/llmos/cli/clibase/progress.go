@@ -12,7 +12,8 @@ const (
 	PlainProgressInterval = 10 * time.Second // between progress lines when not on a terminal
 	PendingReasonDelay    = time.Second      // before a pending reason is printed; most jobs start sooner
 	ProgressBarWidth      = 24               // in columns
-	SpinnerInterval       = 100 * time.Millisecond
+	// SpinnerInterval is the time between two frames of a spinner.
+	SpinnerInterval = 100 * time.Millisecond
 )
 
 // statusFormatter turns successive views of a job into text. Implementations do not print or read
@@ -35,6 +36,7 @@ type StatusPrinter struct {
 	lineVisible   bool // the terminal shows a status line
 }
 
+// Update prints the messages and the status line for a new view of the job.
 func (p *StatusPrinter) Update(v *pb.JobView) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -109,4 +111,5 @@ func (p *StatusPrinter) StartRedrawLoop() (stop func()) {
 	}
 }
 
+// SpinnerFrames holds the frames of the spinner in a status line.
 var SpinnerFrames = []rune("⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏")

@@ -35,6 +35,7 @@ type ConnectionFlags struct {
 	IgnoreCurrentContext bool // without --context, use the top-level login of the client directory
 }
 
+// AddFlags adds the flags to a command.
 func (c *ConnectionFlags) AddFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&c.ClientDir, "client-dir", "", "read your cluster credentials from `DIR` (default: "+credentials.DefaultClientDirHelp+")")

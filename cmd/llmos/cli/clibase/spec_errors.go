@@ -42,6 +42,7 @@ func FlagForSpecField(field string) string {
 // specFieldToFlagReplacer rewrites job file syntax in a hint as flag syntax.
 var specFieldToFlagReplacer = strings.NewReplacer("time_limit", "--time-limit", "may: [submit]", "--may submit", "count: 2..8", "--tasks 2..8", "replicas: ", "--replicas ", "gpu_share", "--gpu-share", "set gpus", "set --gpus", "set workdir", "set --workdir", "set name", "set --name")
 
+// ErrorAtField attributes an error to a field or a flag.
 var ErrorAtField = cmdutil.ErrorAtField
 
 // MergeSpecErrors appends the errors in more to errs, skipping flags that already have an error in

@@ -11,6 +11,7 @@ import (
 	"llmos/server/jobspec"
 )
 
+// ConfigCommand returns the command llmos config.
 func ConfigCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "config", Short: "Show or change scheduler settings", Args: clibase.RequireArgCount(0, 0, "the subcommand get or set"),

@@ -15,6 +15,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
+// DevicesCommand returns the command llmos devices.
 func DevicesCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
@@ -43,6 +44,7 @@ column shows the number of corrected and uncorrected memory errors.`,
 	return cmd
 }
 
+// ShowDevices prints the table of llmos devices.
 func ShowDevices(a *clibase.App, nodes *pb.ListNodesResponse) {
 	t := &clibase.Table{Header: []string{"NODE", "DEVICE", "MODEL", "STATE", "GRANTED", "BUSY", "MEMORY", "TEMP", "POWER", "ECC", "TASKS"}}
 	for _, n := range nodes.Nodes {

@@ -13,6 +13,7 @@ import (
 	"llmos/server/jobspec"
 )
 
+// DrainCommand returns the command llmos drain.
 func DrainCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -18,6 +18,7 @@ const (
 	maxListedLinks     = 100 // the list starts with the slowest link
 )
 
+// LinksCommand returns the command llmos links.
 func LinksCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

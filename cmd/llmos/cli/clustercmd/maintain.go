@@ -44,6 +44,7 @@ type maintainFlags struct {
 	parallel                     int
 }
 
+// MaintainCommand returns the command llmos maintain.
 func MaintainCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var m maintainFlags

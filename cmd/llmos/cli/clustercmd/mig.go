@@ -16,6 +16,7 @@ import (
 // migTimeout limits a MIG reconfiguration. The driver takes several seconds per slice.
 const migTimeout = 150 * time.Second
 
+// MIGCommand returns the command llmos mig.
 func MIGCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -18,6 +18,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
+// NodesCommand returns the command llmos nodes.
 func NodesCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -19,6 +19,7 @@ import (
 
 // The default and the help of the flag --pool-commands.
 
+// PoolCommand returns the command llmos pool.
 func PoolCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pool", Short: "Create and delete hosts as jobs need them",

@@ -38,6 +38,7 @@ Example queue file for "llmos queue apply":
       held: true                       # running jobs continue, but no new job starts
       requests: {per_min: 600, tokens_per_min: 1M}   # rate limits for the queue's services`
 
+// QueueCommand returns the command llmos queue.
 func QueueCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: clibase.RequireArgCount(0, 0, "the subcommand apply, ls, rm, set or usage"),

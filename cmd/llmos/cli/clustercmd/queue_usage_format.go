@@ -11,6 +11,7 @@ import (
 	"llmos/server/usagereport"
 )
 
+// ShowQueueUsage prints the table of llmos queue usage.
 func ShowQueueUsage(a *clibase.App, days []*pb.UsageDay, l usagereport.Layout) {
 	if len(days) == 0 {
 		a.Eprintf("no usage has been recorded in this period\n")

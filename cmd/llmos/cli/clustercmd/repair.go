@@ -10,6 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// RepairCommand returns the command llmos repair.
 func RepairCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -40,6 +40,7 @@ capacity.
 
 Times without a time zone use your local time zone.`
 
+// ReserveCommand returns the command llmos reserve.
 func ReserveCommand(a *clibase.App) *cobra.Command {
 	o := &reserveFlags{}
 	cmd := &cobra.Command{
@@ -188,6 +189,7 @@ zone.`,
 	return cmd
 }
 
+// ShowReservations prints the table of reservations. nodes maps node IDs to names.
 func ShowReservations(a *clibase.App, all []*pb.Reservation, nodes map[string]string) {
 	if len(all) == 0 {
 		a.Eprintf("no reservations found; for examples, run: llmos reserve --help\n")

@@ -17,6 +17,7 @@ import (
 
 const replacePollInterval = time.Second // between checks of whether the new server is a voter
 
+// ServerRemoveCommand returns the command llmos server rm.
 func ServerRemoveCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	compromised := false
@@ -48,6 +49,7 @@ servers would not have quorum.`,
 	return cmd
 }
 
+// ServerReplaceCommand returns the command llmos server replace.
 func ServerReplaceCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	cmd := &cobra.Command{

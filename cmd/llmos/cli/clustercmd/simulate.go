@@ -31,6 +31,7 @@ type simulateFlags struct {
 	format            clibase.OutputFormat
 }
 
+// SimulateCommand returns the command llmos simulate.
 func SimulateCommand(a *clibase.App) *cobra.Command {
 	var s simulateFlags
 	var names []string

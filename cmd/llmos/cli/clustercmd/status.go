@@ -16,6 +16,7 @@ import (
 	"llmos/transport"
 )
 
+// StatusCommand returns the command llmos status.
 func StatusCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
@@ -61,6 +62,7 @@ func loginAddress(s *clibase.Session) string {
 	return s.Servers()[0] + "#" + transport.Pin(transport.ComputeCAPin(known[len(known)-1])).String()
 }
 
+// ShowStatus prints the output of llmos status.
 func ShowStatus(a *clibase.App, s *pb.ClusterStatus) {
 	t := a.StdoutColorizer()
 	line := func(name, text string) {

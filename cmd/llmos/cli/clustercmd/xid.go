@@ -32,6 +32,7 @@ To override the actions, start the agent with --xid-actions FILE. Each line of t
 action for one code, such as "79: needs reset". The line "unknown: ignore" sets the action for all
 unlisted codes.`
 
+// XIDCommand returns the command llmos xid.
 func XIDCommand(a *clibase.App) *cobra.Command {
 	var actions string
 	var f clibase.OutputFormat
@@ -63,6 +64,7 @@ func XIDCommand(a *clibase.App) *cobra.Command {
 	return cmd
 }
 
+// ShowXIDActions prints the table of llmos xid.
 func ShowXIDActions(a *clibase.App, list *pb.XIDActions, rest bool) {
 	t := &clibase.Table{Header: []string{"XID", "ACTION", "MEANING"}, RightAligned: map[int]bool{0: true}}
 	for _, x := range list.Xids {

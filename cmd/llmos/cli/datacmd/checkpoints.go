@@ -14,6 +14,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
+// CheckpointsCommand returns the command llmos checkpoints.
 func CheckpointsCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
@@ -66,12 +67,14 @@ func listCheckpoints(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFl
 	})
 }
 
+// ShowCheckpointProtection prints which checkpoint would survive a failure. p may be nil.
 func ShowCheckpointProtection(a *clibase.App, p *pb.CheckpointProtection) {
 	if p != nil {
 		a.Printf("%s\n", clibase.SanitizeLine(p.Summary))
 	}
 }
 
+// ShowStoreStatus prints the state of a job's checkpoints in its store.
 func ShowStoreStatus(a *clibase.App, list *pb.ListCheckpointsResponse) {
 	switch newest := list.StoreStatus.GetNewest(); {
 	case newest != nil && list.StoredStepOutdated:
@@ -86,6 +89,7 @@ func ShowStoreStatus(a *clibase.App, list *pb.ListCheckpointsResponse) {
 	}
 }
 
+// ShowCheckpoints prints the output of llmos checkpoints.
 func ShowCheckpoints(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsResponse) {
 	defer func() {
 		for _, e := range list.Refused {

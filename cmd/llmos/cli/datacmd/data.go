@@ -31,6 +31,7 @@ A job file declares the artifacts that the job reads and creates:
 If you push an artifact with --queue, only jobs in that queue and its child queues can use the
 artifact.`
 
+// DataCommand returns the command llmos data.
 func DataCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,

@@ -40,16 +40,19 @@ type ImportReporter struct {
 	Print func(text string)
 }
 
+// Note prints a message, and restarts the progress bar.
 func (r *ImportReporter) Note(text string) {
 	r.Warn(text)
 	r.Bar.restart() // a note precedes each download
 }
 
+// Warn prints a message in place of the progress bar.
 func (r *ImportReporter) Warn(text string) {
 	r.Bar.Clear()
 	r.Print(text)
 }
 
+// Progress updates the progress bar.
 func (r *ImportReporter) Progress(bytes, total int64) {
 	r.Bar.update(clienttransfer.Progress{Bytes: bytes, Total: total, Moved: bytes, Wire: bytes})
 }

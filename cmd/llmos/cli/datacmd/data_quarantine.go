@@ -79,6 +79,7 @@ func quarantineID(q *pb.QuarantinedContent) string {
 	return digest[:min(len(digest), quarantineIDDigits)]
 }
 
+// DescribeQuarantined names content that a node keeps although the servers have no record of it.
 func DescribeQuarantined(c *pb.Checkpoint) string {
 	switch {
 	case c.GetArtifact() == "":

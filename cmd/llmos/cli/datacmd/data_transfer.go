@@ -359,6 +359,7 @@ type transferProgressBar struct {
 	visible   bool
 }
 
+// NewTransferProgressBar returns a progress bar for an upload or a download.
 func NewTransferProgressBar(a *clibase.App) *transferProgressBar { return &transferProgressBar{a: a} }
 
 func (b *transferProgressBar) update(p clienttransfer.Progress) {

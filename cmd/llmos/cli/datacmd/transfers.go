@@ -13,6 +13,7 @@ import (
 	"llmos/proto/util/humanize"
 )
 
+// TransfersCommand returns the command llmos transfers.
 func TransfersCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -23,6 +23,7 @@ import (
 const volumeExample = "  llmos volume create mlflow --size 20Gi\n" +
 	"  llmos run --volume mlflow -- sh -c 'date >> $LLMOS_VOLUME_MLFLOW/log'"
 
+// VolumeCommand returns the command llmos volume.
 func VolumeCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs",
@@ -59,6 +60,7 @@ func (f *volumeFlags) selectedQueue(s *clibase.Session) string {
 	return cmp.Or(f.queue, s.ContextQueue())
 }
 
+// ParseVolumeSize parses the size of a volume.
 func ParseVolumeSize(text string) (int64, error) {
 	size, err := jobspec.ParseBytes(text)
 	if err == nil && size == 0 {
@@ -236,6 +238,7 @@ func isJobEnding(ctx context.Context, s *clibase.Session, timeout time.Duration,
 	return err == nil && parent.Job.Spec.GetKind() == pb.JobKind_JOB_KIND_SERVICE && isEnding(parent.Job)
 }
 
+// GetVolume returns a volume, and the state index at which the server has read it.
 func GetVolume(ctx context.Context, s *clibase.Session, timeout time.Duration, name, queue string) (*pb.VolumeView, uint64, error) {
 	if name == "" {
 		return nil, 0, clibase.InvalidInputf("the name of the volume is empty").Hint("to list the volumes, run: llmos volume ls")

@@ -127,6 +127,7 @@ func extractToNewDir(ctx context.Context, source dirarchive.Source, dest string)
 	return os.Rename(staging, dest)
 }
 
+// OpenVolumeVersion opens a stored version of a volume. A nil version gives an empty source.
 func OpenVolumeVersion(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
 	if version == nil {
 		return dirarchive.Source{}, nil

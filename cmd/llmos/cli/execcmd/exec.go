@@ -25,6 +25,7 @@ type execFlags struct {
 	noInput    bool // do not read standard input
 }
 
+// ExecCommand returns the command llmos exec.
 func ExecCommand(a *clibase.App) *cobra.Command {
 	e := &execFlags{}
 	cmd := &cobra.Command{

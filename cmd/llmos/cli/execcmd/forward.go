@@ -15,6 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// ForwardCommand returns the command llmos forward.
 func ForwardCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	address := "127.0.0.1"
@@ -50,6 +51,7 @@ type portMapping struct {
 	local, remote int
 }
 
+// ForwardPorts forwards local ports to a task. args are the arguments of llmos forward.
 func ForwardPorts(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, address string, args []string) error {
 	ports, err := parsePortMappings(args)
 	if err != nil {

@@ -45,6 +45,7 @@ type forecastFlags struct {
 	format  clibase.OutputFormat
 }
 
+// ForecastCommand returns the command llmos forecast.
 func ForecastCommand(a *clibase.App) *cobra.Command {
 	var o forecastFlags
 	var c clibase.ConnectionFlags

@@ -15,6 +15,7 @@ import (
 	"llmos/server/simulate"
 )
 
+// HistoryCommand returns the command llmos history.
 func HistoryCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "history", Short: "Export the history of finished jobs", Args: clibase.RequireArgCount(0, 0, "the subcommand export"),

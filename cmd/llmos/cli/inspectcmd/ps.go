@@ -41,6 +41,7 @@ func (f *psFlags) hasFilters() bool {
 	return f.user != "" || f.queue != "" || len(f.states) > 0 || len(f.labels) > 0
 }
 
+// PSCommand returns the command llmos ps.
 func PSCommand(a *clibase.App) *cobra.Command {
 	o := &psFlags{output: clibase.OutputFormat{HasWide: true}}
 	cmd := &cobra.Command{
@@ -169,6 +170,7 @@ func fetchNodeNamesIfRunning(ctx context.Context, s *clibase.Session, jobs *pb.L
 	return map[string]string{}
 }
 
+// ShowJobs prints the table of llmos ps. nodes maps node IDs to names.
 func ShowJobs(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
 	if len(jobs.Jobs) == 0 {
 		if all {

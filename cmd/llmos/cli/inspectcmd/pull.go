@@ -13,6 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
+// PullCommand returns the command llmos pull.
 func PullCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var format clibase.OutputFormat

@@ -23,6 +23,7 @@ const (
 	maxParameterColumns = 24  // width of a parameter value on a terminal
 )
 
+// RunsCommand returns the command llmos runs.
 func RunsCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "runs JOB...", Short: "Compare the runs of a sweep, or other jobs, by their metrics", Args: clibase.RequireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
 		Long: `List runs with their parameters and metrics, best run first. A sweep or job array stands for all of

@@ -25,6 +25,7 @@ const (
 // tensorBoardURLPattern matches the line that TensorBoard prints when it is ready.
 var tensorBoardURLPattern = lazyregexp.New(`^TensorBoard \S+ at (http://\S+)`)
 
+// TensorboardCommand returns the command llmos tensorboard.
 func TensorboardCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "tensorboard JOB...", Short: "Start TensorBoard for running or finished jobs", Args: clibase.RequireArgCount(1, maxComparedJobs, "1 to 100 jobs"),
 		Long: `Start TensorBoard on your machine for the event files of jobs, and print its URL. A sweep or job array

@@ -21,6 +21,7 @@ type topFlags struct {
 	interval time.Duration
 }
 
+// TopCommand returns the command llmos top.
 func TopCommand(a *clibase.App) *cobra.Command {
 	o := &topFlags{}
 	cmd := &cobra.Command{

@@ -89,6 +89,7 @@ type topDashboard struct {
 	refreshErr error                    // error of the last poll
 }
 
+// NewTopDashboard returns the dashboard of llmos top, without a snapshot.
 func NewTopDashboard(a *clibase.App) *topDashboard {
 	return &topDashboard{a: a, history: map[string][]float64{}}
 }

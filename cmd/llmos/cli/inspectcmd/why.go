@@ -23,6 +23,7 @@ const (
 	maxWhySites     = 8  // sites shown without -v
 )
 
+// WhyCommand returns the command llmos why.
 func WhyCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
@@ -59,6 +60,7 @@ Use -v to show all reasons and the job's recent events.`,
 	return cmd
 }
 
+// ShowExplanation prints the output of llmos why.
 func ShowExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
 	t := a.StdoutColorizer()
 	state := clibase.EnumDisplayName(e.State.String(), "JOB_STATE_")
@@ -194,6 +196,7 @@ func ShowStartEstimate(a *clibase.App, e *pb.Explanation) {
 	}
 }
 
+// ShowExplanationDetails prints the lines of an explanation that follow its reason.
 func ShowExplanationDetails(a *clibase.App, e *pb.Explanation) {
 	for _, d := range e.GetDetails() {
 		a.Printf("  - %s\n", clibase.SanitizeLine(d))

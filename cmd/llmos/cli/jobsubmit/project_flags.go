@@ -18,6 +18,7 @@ type projectFlags struct {
 	extras, groups                       []string
 }
 
+// ProjectFlagNames lists the flags for a job's code and dependencies.
 var ProjectFlagNames = []string{"code", "code-limit", "requirements", "extras", "dependency-groups", "setup"}
 
 func (p *projectFlags) addFlags(f *pflag.FlagSet) {

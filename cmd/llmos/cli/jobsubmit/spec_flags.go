@@ -57,6 +57,7 @@ type SpecFlags struct {
 // ChangedFlags reports whether the user set a flag. *pflag.FlagSet implements it.
 type ChangedFlags interface{ Changed(name string) bool }
 
+// AddFlags adds the flags to a command.
 func (s *SpecFlags) AddFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.name, "name", "", "give the job this `NAME`, which must be unique among the queue's unfinished jobs; use at most 48 lowercase letters, digits and hyphens (default: derived from the command, and not required to be unique)")
 	f.StringSliceVar(&s.roles, "role", nil, "in a job with several roles, apply flags such as --gpus and --env to the roles with these comma-separated `NAMES`")

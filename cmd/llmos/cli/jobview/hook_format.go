@@ -35,6 +35,7 @@ func FormatHookStatus(h *pb.HookStatus) (lines []string) {
 	return lines
 }
 
+// FormatHookFailure describes the failure of a node's hook.
 func FormatHookFailure(node string, drained bool, f *pb.HookFailure) string {
 	if drained {
 		return node + " is drained: " + clibase.SanitizeLine(f.GetMessage())

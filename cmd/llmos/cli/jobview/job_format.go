@@ -17,6 +17,7 @@ import (
 
 // This file formats jobs as text. The functions return strings and print nothing.
 
+// JobStateName returns a job's state in lowercase, such as "running".
 func JobStateName(j *pb.Job) string {
 	return clibase.EnumDisplayName(j.GetState().String(), "JOB_STATE_")
 }
@@ -207,6 +208,7 @@ func JobProblem(a *clibase.App, v *pb.JobView) *pb.Problem {
 	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.Now().UnixMilli()))
 }
 
+// FormatStep returns text such as "step 120/400".
 func FormatStep(p *pb.Progress) string {
 	if p.Steps > 0 {
 		return fmt.Sprintf("step %d/%d", p.Step, p.Steps)
@@ -214,4 +216,5 @@ func FormatStep(p *pb.Progress) string {
 	return fmt.Sprintf("step %d", p.Step)
 }
 
+// IsSweep reports whether a job is an array with parameters.
 func IsSweep(spec *pb.JobSpec) bool { return len(spec.GetArray().GetParameters()) > 0 }

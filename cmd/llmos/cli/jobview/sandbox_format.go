@@ -48,6 +48,7 @@ func SandboxSummary(a *clibase.App, counts map[string]int32, multiUser bool) str
 	return a.StdoutColorizer().Colorize(clibase.StyleFaint, text)
 }
 
+// CountSandboxProblems returns the number of nodes for each problem with the sandbox.
 func CountSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
 	counts := map[string]int32{}
 	for _, n := range nodes {
@@ -58,6 +59,7 @@ func CountSandboxProblems(nodes []*pb.NodeView) map[string]int32 {
 	return counts
 }
 
+// SandboxCell returns the table cell for a node's sandbox.
 func SandboxCell(n *pb.NodeView) clibase.TableCell {
 	if n.SandboxProblem == "" {
 		return clibase.PlainCell("yes")

@@ -38,6 +38,7 @@ type replicaCounts struct {
 	pendingReason                      string // reason of the first pending replica
 }
 
+// CountReplicaStates counts the replicas of a service by their state.
 func CountReplicaStates(replicas []*pb.JobView) (s replicaCounts) {
 	for _, v := range replicas {
 		job := v.GetJob()

@@ -42,6 +42,7 @@ with --raw. Output to a pipe or file is not filtered.
 With -o json, each log line is a JSON object. Some JSON log lines contain a cursor, which marks a
 position in the log. Pass a cursor to --cursor to continue reading from that position.`
 
+// LogsCommand returns the command llmos logs.
 func LogsCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -14,6 +14,7 @@ import (
 	"llmos/proto/taskconventions"
 )
 
+// IsInteractiveSpec reports whether a job is a shell or a notebook.
 func IsInteractiveSpec(spec *pb.JobSpec) bool {
 	return taskconventions.IsInteractive(spec.Roles[0].Command, spec.Roles[0].Ports)
 }
@@ -90,6 +91,7 @@ func PrepareInteractiveJob(a *clibase.App, cmd *cobra.Command, s *clibase.Sessio
 	return spec, nil
 }
 
+// AddContinueFlag adds the flag --continue to a command that starts an interactive job.
 func (r *RunFlags) AddContinueFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&r.continued, "continue", "", "start with the settings and the files of the stopped shell or notebook `JOB`")
 }

@@ -20,6 +20,7 @@ import (
 	"llmos/server/jobspec"
 )
 
+// PlanCommand returns the command llmos plan.
 func PlanCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
@@ -70,6 +71,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 	return cmd
 }
 
+// ShowPlan prints the output of llmos plan.
 func ShowPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
 	t := a.StdoutColorizer()
 	name := t.Colorize(clibase.StyleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))

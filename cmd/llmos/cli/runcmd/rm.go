@@ -29,6 +29,7 @@ type removeFlags struct {
 	yes       bool
 }
 
+// RemoveCommand returns the command llmos rm.
 func RemoveCommand(a *clibase.App) *cobra.Command {
 	o := &removeFlags{}
 	cmd := &cobra.Command{

@@ -71,6 +71,7 @@ If the nodes do not share your working directory, llmos uploads the directory, e
 .gitignore and .llmosignore. llmos then installs the dependencies from uv.lock, pyproject.toml or
 requirements.txt. To download the files that the job wrote, use "llmos pull".`
 
+// RunCommand returns the command llmos run.
 func RunCommand(a *clibase.App) *cobra.Command {
 	r := &RunFlags{}
 	cmd := &cobra.Command{
@@ -174,6 +175,7 @@ func (r *RunFlags) validateWaitFlags(b *jobsubmit.Submission) error {
 	return nil
 }
 
+// SubmitJob submits one job within the command's timeout.
 func SubmitJob(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, requestID string,
 	spec *pb.JobSpec) (*pb.SubmitJobResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)

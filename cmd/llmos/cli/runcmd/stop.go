@@ -27,6 +27,7 @@ type stopFlags struct {
 	all           bool
 }
 
+// StopCommand returns the command llmos stop.
 func StopCommand(a *clibase.App) *cobra.Command {
 	o := &stopFlags{}
 	cmd := &cobra.Command{

@@ -58,6 +58,7 @@ Exit codes:
   1  Some requests failed. The output file contains the errors.
   2  The input file contains invalid requests.`
 
+// BatchCommand returns the command llmos batch.
 func BatchCommand(a *clibase.App) *cobra.Command {
 	o := &batchFlags{}
 	cmd := &cobra.Command{

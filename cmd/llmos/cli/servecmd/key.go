@@ -23,6 +23,7 @@ keys.
 
 To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 
+// KeyCommand returns the command llmos key.
 func KeyCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: clibase.RequireArgCount(0, 0, "the subcommand create, ls or rm"),

@@ -12,6 +12,7 @@ import (
 	"llmos/server/serviceupdate"
 )
 
+// RollbackCommand returns the command llmos rollback.
 func RollbackCommand(a *clibase.App) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{

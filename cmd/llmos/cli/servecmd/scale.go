@@ -12,6 +12,7 @@ import (
 	"llmos/server/jobspec"
 )
 
+// ScaleCommand returns the command llmos scale.
 func ScaleCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat

@@ -75,6 +75,7 @@ Example service file:
 
 To install the llmos server or agent as a systemd unit, see "llmos service".`
 
+// ServeCommand returns the command llmos serve.
 func ServeCommand(a *clibase.App) *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{

@@ -27,6 +27,7 @@ type shellFlags struct {
 	keep bool
 }
 
+// ShellCommand returns the command llmos shell.
 func ShellCommand(a *clibase.App) *cobra.Command {
 	f := &shellFlags{}
 	cmd := &cobra.Command{

@@ -35,6 +35,7 @@ type workspaceFlags struct {
 // flagsWithoutUseInWorkspace lists the job flags that the workspace's name and volume replace.
 var flagsWithoutUseInWorkspace = []string{"name", "workdir", "code", "save", "tasks", "no-environment"}
 
+// WorkspaceCommand returns the command llmos workspace.
 func WorkspaceCommand(a *clibase.App) *cobra.Command {
 	f := &workspaceFlags{}
 	cmd := &cobra.Command{
