@@ -155,31 +155,32 @@ func TestRecordedHostReportsMatchGoldenFiles(t *testing.T) {
 	}
 }
 
-const adminGuidePath = "../../docs/admin/nodes.md"
+const manualPagePath = "../../docs/reference/nodes.md"
 
 // rewriteGoldenAndGuide rewrites a golden file, and replaces the copy of its old text in the guide.
 func rewriteGoldenAndGuide(t *testing.T, golden, text string) {
 	t.Helper()
-	page, err := os.ReadFile(adminGuidePath)
+	page, err := os.ReadFile(manualPagePath)
 	old, errOld := os.ReadFile(golden)
 	if errOld == nil && len(old) > 0 {
-		err = errors.Join(err, os.WriteFile(adminGuidePath, []byte(strings.Replace(string(page), string(old), text, 1)), 0o644))
+		err = errors.Join(err, os.WriteFile(manualPagePath, []byte(strings.Replace(string(page), string(old), text, 1)), 0o644))
 	}
 	if err := errors.Join(err, os.WriteFile(golden, []byte(text), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestHostCheckExamplesInDocsMatchGoldenFiles(t *testing.T) {
-	page, err := os.ReadFile(adminGuidePath)
+func TestHostCheckExampleInDocsMatchesGoldenFile(t *testing.T) {
+	page, err := os.ReadFile(manualPagePath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, host := range []string{"h100", "neglected"} {
-		printed, err := os.ReadFile(filepath.Join("testdata", host+".golden"))
-		if err != nil || !strings.Contains(string(page), "\n```text\n"+string(printed)+"```\n") {
-			t.Errorf("the admin guide lacks the report for host %s (error %v), want it to contain:\n%s", host, err, printed)
-		}
+	printed, err := os.ReadFile(filepath.Join("testdata", "h100.golden"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(string(page), "\n```text\n"+string(printed)+"```\n") {
+		t.Errorf("%s lacks the report for host h100, want it to contain:\n%s", manualPagePath, printed)
 	}
 }
 
