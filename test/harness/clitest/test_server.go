@@ -61,7 +61,10 @@ func ServeOverTLS(t *testing.T, server *grpc.Server, member string,
 	listener := port.Listener(transport.ProtoGRPC)
 	go func() { _ = server.Serve(listener) }()
 	go func() { _ = port.Serve() }()
-	t.Cleanup(func() { server.Stop(); port.Close() })
+	t.Cleanup(func() {
+		server.Stop()
+		_ = port.Close()
+	})
 	setAddr(port.Addr().String())
 	dir = filepath.Join(t.TempDir(), "client")
 	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: "c-1", Servers: []string{port.Addr().String()}}, issue(pb.MemberRole_MEMBER_ROLE_USER, member)); err != nil {

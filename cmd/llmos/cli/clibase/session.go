@@ -158,7 +158,7 @@ func (s *Session) SaveAndClose() {
 		credentials.RenewAndSave(context.Background(), s.ClientDir, s.Creds, s.Servers())
 	}
 	s.cancel()
-	s.Close()
+	_ = s.Close()
 }
 
 // EnsureValidCertificate renews the user's certificate if more than half of the lifetime has

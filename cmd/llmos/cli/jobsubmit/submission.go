@@ -145,7 +145,8 @@ func warnAboutSlurmScript(a *clibase.App, command []string) {
 			continue
 		}
 		header, _ := io.ReadAll(io.LimitReader(f, headerBytes))
-		if f.Close(); slurm.HasDirectives(string(header)) {
+		_ = f.Close()
+		if slurm.HasDirectives(string(header)) {
 			a.Eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
 		}
 	}

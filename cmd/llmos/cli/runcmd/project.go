@@ -41,7 +41,9 @@ func PrepareProjectCommand(a *clibase.App) *cobra.Command {
 				spec.May = []string{jobspec.PermissionSubmit}
 			}
 			r.Spec.Sources.NoEnvironment = true
-			r.Spec.SetProject(role, jobspec.Project{Dir: dir}, dir)
+			if errs := r.Spec.SetProject(role, jobspec.Project{Dir: dir}, dir); len(errs) > 0 {
+				return errs
+			}
 			p.WaitForBuilds = true
 			if err := p.PrepareJobs(cmd.Context(), spec); err != nil {
 				return err

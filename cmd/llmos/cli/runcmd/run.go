@@ -192,7 +192,8 @@ func (r *RunFlags) explainSubmitError(s *clibase.Session, spec *pb.JobSpec, err 
 	}
 	f := fault.From(err)
 	if k := f.Fault.Kind; k == pb.ErrorKind_ERROR_KIND_UNKNOWN || k == pb.ErrorKind_ERROR_KIND_TIMEOUT {
-		f.Hint("the job may have been submitted; to retry without creating a duplicate, repeat the command with --request-id %s", r.RequestID)
+		_ = f.Hint("the job may have been submitted; to retry without creating a duplicate, repeat the command with --request-id %s",
+			r.RequestID)
 	}
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && spec.Kind == pb.JobKind_JOB_KIND_SERVICE {
 		f.Hint("to update the running service with the same file, run: llmos serve FILE")
