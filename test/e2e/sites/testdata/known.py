@@ -63,7 +63,7 @@ def let_round_close_without_site_1():
     has_joined = pathlib.Path(f"{__file__}.joined.{sites.round}")
     if site == 1:
         has_joined.touch()
-    while not has_joined.exists() or site == 1 and client.get_run(sites.round + 2).closed == sites.round:
+    while not has_joined.exists() or (site == 1 and client.get_run(sites.round + 2).closed == sites.round):
         time.sleep(0.05)
 
 
