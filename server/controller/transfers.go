@@ -105,7 +105,10 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []replication.Sou
 	if !mayFetch && t.RoundPart != 0 {
 		wanted, mayFetch = c.findRoundPart(s.node, t)
 	}
-	early := c.findEarlyWeights(s, t.ContentSha256)
+	var early *earlyWeights
+	if !mayFetch {
+		early = c.findEarlyWeights(s, t.ContentSha256)
+	}
 	if !mayFetch && early == nil {
 		if t.TicketWanted {
 			c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: &pb.Route{ContentSha256: t.ContentSha256, Fault: &pb.Fault{
@@ -115,7 +118,7 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []replication.Sou
 	}
 	digest := chainKey(t)
 	holders := c.planner.ReadyHolders(wanted, s.node)
-	if !mayFetch {
+	if early != nil {
 		holders = []string{early.source}
 	}
 	orders := c.transfers.tracker.RecordFetch(replication.FetchReport{Node: s.node, Digest: digest, DoneBytes: t.DoneBytes, Rate: float64(t.Rate),
