@@ -48,7 +48,7 @@ func SummarizeNames(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 }
 
-// DeletedVerb returns the verb for the report of a deletion or of its dry run.
+// DeletedVerb returns "deleted", or "would delete" for a dry run.
 func DeletedVerb(dryRun bool) string {
 	if dryRun {
 		return "would delete"

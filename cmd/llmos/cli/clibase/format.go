@@ -80,7 +80,7 @@ func JoinWithAnd(words []string) string {
 	return strings.Join(words[:len(words)-1], ", ") + " and " + words[len(words)-1]
 }
 
-// IsOrAre returns the verb for n things.
+// IsOrAre returns "is" if n is 1, and otherwise "are".
 func IsOrAre(n int) string {
 	if n == 1 {
 		return "is"
