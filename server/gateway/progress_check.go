@@ -29,11 +29,22 @@ const (
 	progressCheckInterval = 5 * time.Second
 )
 
+// engineState is the result of a check.
+type engineState int
+
+const (
+	engineWorking engineState = iota
+	// engineSilent means that a server without a known progress endpoint did not respond in time. The
+	// server has either stopped or is reading a long prompt.
+	engineSilent
+	engineStuck
+)
+
 // progressCheck is the state of the checks of one replica. The service's mutex guards the fields.
 type progressCheck struct {
 	running bool
 	endedAt time.Time
-	stuck   bool // result of the last check
+	result  engineState // of the last check
 }
 
 // isReplicaStalled reports whether r has stopped working on the attempt pickReq. It may start a check
@@ -45,23 +56,28 @@ func (ex *exchange) isReplicaStalled(r *replica, pickReq balance.Request, now ti
 	if !s.balancer.IsRequestStalled(r.id, pickReq, now) {
 		return false
 	}
-	if !openai.IsGeneration(ex.endpoint) { // the result does not depend on the replica
+	if r.removed || !openai.IsGeneration(ex.endpoint) { // other results do not depend on the replica
 		return true
 	}
 	c := &r.progress
-	if r.removed || c.stuck && c.endedAt.After(pickReq.Now) && r.lastAnswerAt.Before(c.endedAt) {
-		return true
+	if c.result != engineWorking && c.endedAt.After(pickReq.Now) && r.lastAnswerAt.Before(c.endedAt) {
+		if c.result == engineStuck || !s.balancer.MayBePrefilling(r.id, pickReq, now) {
+			return true
+		}
 	}
-	if !c.running && (c.stuck || now.Sub(c.endedAt) >= progressCheckInterval) {
+	if !c.running && (c.result != engineWorking || now.Sub(c.endedAt) >= progressCheckInterval) {
 		c.running = true
 		limit := int(ex.route.Service.GetTraffic().GetConcurrency())
 		q := progressQuery{engine: ex.route.engine, endpoint: ex.endpoint, model: cmp.Or(r.endpoint.Load().EngineModel, ex.modelReq.Model), full: limit > 0 && r.outstanding >= limit}
 		g := ex.g
 		g.progressChecks.Go(func() {
-			stuck := g.isEngineStuck(r, q)
+			result := g.checkEngine(r, q)
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			*c = progressCheck{endedAt: time.Now(), stuck: stuck && r.lastAnswerAt.Before(now)}
+			if !r.lastAnswerAt.Before(now) {
+				result = engineWorking
+			}
+			*c = progressCheck{endedAt: time.Now(), result: result}
 		})
 	}
 	return false
@@ -74,27 +90,35 @@ type progressQuery struct {
 	full            bool // the replica is at its concurrency limit, so any further request may have to wait
 }
 
-// isEngineStuck reports whether there is evidence that the replica's engine has stopped generating. It
-// asks the engine's progress endpoint. If there is no such endpoint, it asks for a single token.
-func (g *Gateway) isEngineStuck(r *replica, q progressQuery) bool {
+// checkEngine looks for evidence that the replica's engine has stopped generating. It asks the engine's
+// progress endpoint. If there is no such endpoint, it asks for a single token.
+func (g *Gateway) checkEngine(r *replica, q progressQuery) engineState {
 	path, timeout := q.engine.ProgressPath, engineProgressTimeout
 	if path == "" {
 		path, timeout = inference.ProgressPathOfMostEngines, otherProgressTimeout
 	}
 	status, err := g.askEngine(r, http.MethodGet, path, nil, timeout)
+	// A server with a single thread cannot answer while it reads a prompt or generates.
+	mayBeBusy := q.engine.ProgressPath == "" && errors.Is(err, context.DeadlineExceeded)
 	switch {
-	case err != nil: // a server with a single thread cannot answer while it generates
-		return q.engine.ProgressPath != "" || !q.full || !errors.Is(err, context.DeadlineExceeded)
-	case status == http.StatusOK:
-		return false
-	case isReplicaErrorStatus(status):
-		return true
-	case q.full:
-		return false
+	case mayBeBusy && q.full:
+		return engineWorking
+	case mayBeBusy:
+		return engineSilent
+	case err != nil || isReplicaErrorStatus(status):
+		return engineStuck
+	case status == http.StatusOK || q.full:
+		return engineWorking
 	}
 	path, body := openai.SingleTokenRequest(q.endpoint, q.model, "llmos-check-"+strconv.FormatUint(g.requestCounter.Add(1), 10))
-	_, err = g.askEngine(r, http.MethodPost, path, body, engineProgressTimeout) // the token waits behind the engine's prefills
-	return err != nil
+	_, err = g.askEngine(r, http.MethodPost, path, body, engineProgressTimeout)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded): // the token waits behind the engine's prefills
+		return engineSilent
+	case err != nil:
+		return engineStuck
+	}
+	return engineWorking
 }
 
 // askEngine sends the gateway's own request to a replica and returns the status.

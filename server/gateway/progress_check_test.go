@@ -159,3 +159,59 @@ func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
 	}
 	t.Logf("%d of %d samples had at least 500 tokens; the gateway checked an engine %d times", long, requests, checks.Load())
 }
+
+// TestSlowPrefillIsNotHedged uses servers that answer no check while they read a long prompt.
+func TestSlowPrefillIsNotHedged(t *testing.T) {
+	for name, singleThread := range map[string]bool{"the token times out": false, "the progress path times out": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := startTestGateway(t)
+			r.progressTimeout = 50 * time.Millisecond
+			var copies atomic.Int32
+			held, release, timedOut := make(chan struct{}), make(chan struct{}), make(chan struct{}, 100)
+			engine := func(w http.ResponseWriter, req *http.Request) {
+				switch user := userFieldOfRequest(req); {
+				case req.Method == "GET" && !singleThread:
+					http.NotFound(w, req)
+				case req.URL.Path == "/health_generate" || strings.HasPrefix(user, "llmos-check-"):
+					<-req.Context().Done()
+					timedOut <- struct{}{}
+				case user == "long" && copies.Add(1) == 1:
+					close(held)
+					select {
+					case <-release:
+						_, _ = io.WriteString(w, "first copy")
+					case <-req.Context().Done():
+					}
+				case user == "long":
+					_, _ = io.WriteString(w, "second copy")
+				default:
+					<-time.After(20 * time.Millisecond) // simulates a slow prefill, from which the gateway learns the rate
+				}
+			}
+			r.addService("m", &pb.ServiceSpec{}, startHTTPEngine(t, engine), startHTTPEngine(t, engine))
+			answer := make(chan string, 1)
+			go func() {
+				resp, body := r.postChatCompletion("m", `,"user":"long","stream":true,"system":"`+strings.Repeat("word ", 200_000)+`"`)
+				_ = resp.Body.Close()
+				answer <- body
+			}()
+			<-held
+			r.postChatCompletion("m", `,"user":"short"`)
+			// A later check shows that the gateway has used the results of the earlier checks.
+			for checks := 0; ; {
+				select {
+				case <-timedOut:
+					if checks++; checks == 3 {
+						close(release)
+					}
+				case got := <-answer:
+					if got != "first copy" || copies.Load() != 1 {
+						t.Errorf("the engines got %d copies and the client got %q, want only the first copy", copies.Load(), got)
+					}
+					return
+				}
+			}
+		})
+	}
+}

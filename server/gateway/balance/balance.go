@@ -77,6 +77,7 @@ type Balancer struct {
 	rotation                           uint64          // starting offset of the search, so that ties are broken round-robin
 	searchID                           uint64          // incremented for each Pick
 	prefillRate                        prefillRate     // across all replicas
+	responseRate                       prefillRate     // like prefillRate, but with non-streamed responses and no initial value
 	holderScratch                      []*replicaState // reused as prefixMatch.holders
 	avgLocalRequests, avgTotalRequests float64         // per replica: from this gateway and from all gateways
 	slowestFirstToken                  time.Duration   // decaying maximum of recent times to first token
@@ -183,6 +184,7 @@ func (bl *Balancer) RecordFirstToken(id string, r Request, now time.Time) {
 	if m := bl.byID[id]; m != nil {
 		if seconds, tokens := m.finishPrefill(r.Now, now); tokens > 0 {
 			bl.prefillRate.addSample(seconds, tokens)
+			bl.responseRate.addSample(seconds, tokens)
 		}
 	}
 }
@@ -194,13 +196,16 @@ func (bl *Balancer) RecordOutcome(id string, r Request, o Outcome) {
 	if m == nil || m.outstanding == 0 {
 		return
 	}
-	m.removeRequest(r.Now)
+	prompt, wasPending := m.removeRequest(r.Now)
 	o.Unresponsive = o.Unresponsive && o.Elapsed >= min(bl.slowestFirstToken, conclusiveWait) // a short wait proves nothing
 	if o.Unresponsive || o.Responded && !o.Failed {
 		m.responsiveness.recordTry(r, !o.Unresponsive)
 	}
 	if o.Responded && !o.Failed {
 		bl.slowestFirstToken = max(time.Duration(float64(bl.slowestFirstToken)*slowestDecay), o.FirstToken)
+		if wasPending {
+			bl.responseRate.addSample(o.FirstToken.Seconds(), prompt.uncachedTokens+firstTokenOverheadTokens)
+		}
 	}
 	m.circuit.recordOutcome(r.Now.Add(o.Elapsed), o, o.Unresponsive && bl.isTimeoutOutlier(m))
 	bl.removeIfUnused(m)

@@ -51,6 +51,14 @@ func (p *prefillRate) addSample(seconds, tokens float64) {
 	p.seconds, p.tokens = p.seconds*keep+seconds, p.tokens*keep+tokens
 }
 
+// secondsPerToken returns the measured time for one token, or 0 if there are no samples.
+func (p *prefillRate) secondsPerToken() float64 {
+	if p.tokens <= 0 {
+		return 0
+	}
+	return p.seconds / p.tokens
+}
+
 // slowdownRelativeTo returns the ratio of p's time per token to the average all. The result is 1 if
 // there are no samples or the ratio is within rateTolerance.
 func (p *prefillRate) slowdownRelativeTo(all prefillRate) float64 {
@@ -109,14 +117,16 @@ func (s *replicaState) finishPrefill(sent, now time.Time) (seconds, tokens float
 	return seconds, tokens
 }
 
-// removeRequest records that the request with the given send time has ended, with any outcome.
-func (s *replicaState) removeRequest(sent time.Time) {
+// removeRequest records that the request with the given send time has ended, with any outcome. It
+// returns the request's prompt if the prompt was still pending.
+func (s *replicaState) removeRequest(sent time.Time) (prompt pendingPrompt, wasPending bool) {
 	s.outstanding--
 	at := sent.UnixNano()
 	for i, p := range s.prompts {
 		if p.sentAt == at {
 			s.prompts = append(s.prompts[:i], s.prompts[i+1:]...)
-			return
+			return p, true
 		}
 	}
+	return pendingPrompt{}, false
 }

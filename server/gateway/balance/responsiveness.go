@@ -34,6 +34,12 @@ const (
 	// timeoutPenaltyTokens is the cost added for each consecutive unanswered request. It equals
 	// about one second of prefill.
 	timeoutPenaltyTokens = 5000
+	// prefillMargin is the factor by which a prefill may be slower than measured. The time for each
+	// token grows with the length of the prompt, and other gateways add to the backlog.
+	prefillMargin = 10
+	// slowestTokensPerSecond is the prefill rate that a service may have before its first response.
+	// A large model on CPUs is about this slow.
+	slowestTokensPerSecond = 10
 )
 
 // responsiveness tracks how many requests a replica has answered or left unanswered.
@@ -99,6 +105,26 @@ func (bl *Balancer) IsRequestStalled(id string, r Request, now time.Time) bool {
 		}
 	}
 	return false
+}
+
+// MayBePrefilling reports whether a working replica could still be reading the prompt of r or an
+// earlier prompt. An engine may send nothing during that time, so silence does not prove a failure.
+func (bl *Balancer) MayBePrefilling(id string, r Request, now time.Time) bool {
+	m := bl.byID[id]
+	if m == nil {
+		return false
+	}
+	tokens := float64(r.Tokens) // the replica may have evicted the cached prefix
+	for _, p := range m.prompts {
+		if p.sentAt <= r.Now.UnixNano() {
+			tokens = max(tokens, p.cumulativeTokens)
+		}
+	}
+	secondsPerToken := prefillMargin * max(bl.responseRate.secondsPerToken(), m.prefillRate.secondsPerToken())
+	if secondsPerToken == 0 {
+		secondsPerToken = 1.0 / slowestTokensPerSecond
+	}
+	return now.Sub(r.Now).Seconds() < tokens*secondsPerToken
 }
 
 // IsUnresponsive reports whether the replica's circuit is open and its latest request went

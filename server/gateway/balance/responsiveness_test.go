@@ -109,3 +109,39 @@ func TestHangDetectionTakesLongerWithFewRequests(t *testing.T) {
 		}
 	}
 }
+
+func TestMayBePrefillingFollowsTheMeasuredRate(t *testing.T) {
+	for _, c := range []struct {
+		name           string
+		measured       string // how a prompt of 900 tokens was answered after one second
+		earlier, own   int    // tokens of the pending prompts
+		wantPrefilling time.Duration
+	}{
+		{"no response yet", "", 0, 4000, 400 * time.Second},
+		{"after a stream", "stream", 0, 4000, 40 * time.Second},
+		{"after a whole response", "whole", 0, 4000, 40 * time.Second},
+		{"short prompt behind a long prompt", "stream", 50_000, 10, 500 * time.Second},
+		{"short prompt", "stream", 0, 100, time.Second},
+	} {
+		bl := New(Policy{})
+		bl.SetReplicas([]Replica{{ID: "a"}})
+		if c.measured != "" {
+			r := Request{Now: startTime, Tokens: 900}
+			bl.Pick(r)
+			if c.measured == "stream" {
+				bl.RecordFirstToken("a", r, startTime.Add(time.Second))
+			}
+			bl.RecordOutcome("a", r, Outcome{Responded: true, FirstToken: time.Second, Elapsed: time.Second})
+		}
+		bl.Pick(Request{Now: startTime.Add(time.Minute), Tokens: c.earlier})
+		r := Request{Now: startTime.Add(2 * time.Minute), Tokens: c.own}
+		bl.Pick(r)
+		bl.Pick(Request{Now: r.Now.Add(time.Millisecond), Tokens: 1_000_000}) // a later prompt must not extend the wait
+		if !bl.MayBePrefilling("a", r, r.Now.Add(c.wantPrefilling*9/10)) {
+			t.Errorf("%s: MayBePrefilling() = false before %v, want true", c.name, c.wantPrefilling)
+		}
+		if bl.MayBePrefilling("a", r, r.Now.Add(c.wantPrefilling*11/10)) {
+			t.Errorf("%s: MayBePrefilling() = true after %v, want false", c.name, c.wantPrefilling)
+		}
+	}
+}
