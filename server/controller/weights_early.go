@@ -11,8 +11,8 @@ import (
 // This file passes the early files of a trainer on to the replicas that follow it. See pb.EarlyWeights. A new
 // leader forgets the files, and the replicas then fetch them with the version.
 
-// maxEarlyReplicas limits the replicas of a service that gets early files. Each file has its own fetch chains, whose cost
-// grows with the square of their members.
+// maxEarlyReplicas limits the replicas of a service that gets early files. For each file, the leader sends every
+// replica an assignment and a route.
 const maxEarlyReplicas = 64
 
 // earlyWeights is what one replica may fetch before its service has the next version.

@@ -103,6 +103,21 @@ func TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy(t *testing.T) {
 					w.reportFetch(n, 0, rapid.SampledFrom(from).Draw(t, "source"))
 				}
 			},
+			"new leader": func(t *rapid.T) { // earlier leaders may have assigned any sources, even cycles
+				nodes := slices.Sorted(maps.Keys(w.fetches))
+				for _, n := range nodes {
+					if rapid.IntRange(0, 3).Draw(t, "stale") == 0 {
+						w.sources[n] = []string{name.Draw(t, "source")}
+					}
+				}
+				w.FetchTracker = &FetchTracker{}
+				for range graceReports {
+					for _, n := range rapid.Permutation(nodes).Draw(t, "order") {
+						report := FetchReport{Node: n, Digest: testDigest, DoneBytes: w.fetches[n], Sources: w.sources[n]}
+						w.applyAssignments(w.RecordFetch(report, slices.Sorted(maps.Keys(w.holders))))
+					}
+				}
+			},
 			"finish": func(t *rapid.T) {
 				if n := name.Draw(t, "who"); w.fetches[n] > 0 {
 					w.endFetch(n, true)
@@ -209,6 +224,37 @@ func TestUnreachableDownloadSourceIsReplaced(t *testing.T) {
 	}
 }
 
+func TestHeadThatCannotReachTheHolderFetchesFromItsSuccessors(t *testing.T) {
+	w := newFetchSimulation("h-0")
+	for _, n := range []string{"n-0", "n-1", "n-2"} {
+		w.reportFetch(n, 0)
+	}
+	w.reportFetch("n-0", 0, "h-0")
+	want := map[string][]string{"n-1": {"h-0"}, "n-2": {"n-1"}, "n-0": {"n-2"}}
+	if !maps.EqualFunc(w.sources, want, slices.Equal) {
+		t.Errorf("sources after n-0 failed to reach h-0 = %v, want %v", w.sources, want)
+	}
+}
+
+// TestLostHolderReroutesOnlyTheHeads loses one of two holders while 2,000 nodes fetch.
+func TestLostHolderReroutesOnlyTheHeads(t *testing.T) {
+	const nodes = 2000
+	w := newFetchSimulation("h-0", "h-1")
+	for i := range nodes {
+		w.reportFetch(fmt.Sprintf("n-%04d", i), 0)
+	}
+	w.changes = 0
+	w.removeNode("h-0")
+	if w.changes == 0 || w.changes > nodes/maxChainLength {
+		t.Errorf("the tracker changed %d assignments, want one for each chain of h-0", w.changes)
+	}
+	for node := range w.fetches {
+		if !w.reachesCompleteCopy(node, map[string]bool{}) {
+			t.Fatalf("node %s has no path to h-1, want one", node)
+		}
+	}
+}
+
 // TestDownloadChainsSurviveLeaderChange checks that a new, empty tracker keeps the existing
 // download chains, in whatever order the nodes report them.
 func TestDownloadChainsSurviveLeaderChange(t *testing.T) {
@@ -244,5 +290,22 @@ func TestOutboundOnlyNodeIsTheLastSource(t *testing.T) {
 	w.reportFetch("a", 0, "open")
 	if got := w.sources["a"]; !slices.Equal(got, []string{"hidden"}) {
 		t.Errorf("after the first source failed, the sources are %v, want the outbound-only node", got)
+	}
+}
+
+// BenchmarkFetchOn2000Nodes measures one content's whole distribution: every node joins, and every node finishes.
+func BenchmarkFetchOn2000Nodes(b *testing.B) {
+	nodes := make([]string, 2000)
+	for i := range nodes {
+		nodes[i] = fmt.Sprintf("n-%04d", i)
+	}
+	for b.Loop() {
+		var tracker FetchTracker
+		for _, node := range nodes {
+			tracker.RecordFetch(FetchReport{Node: node, Digest: testDigest}, []string{"h-0", "h-1"})
+		}
+		for _, node := range nodes {
+			tracker.EndFetch(node, testDigest, true)
+		}
 	}
 }
