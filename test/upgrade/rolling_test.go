@@ -8,11 +8,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"llmos/fsm"
+	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/fixture"
 	"llmos/test/harness/releases"
 	"llmos/test/harness/rig"
@@ -158,10 +160,18 @@ func (r *rollingUpgrade) killLeader() {
 // version is unchanged.
 func (r *rollingUpgrade) checkUpgradeFinishIsRejected(want string) {
 	r.t.Helper()
+	before, err := r.c.Status(r.ctx)
+	r.c.Must(err)
 	out, err := r.c.Run(r.ctx, "upgrade", "finish", "--timeout", "30s")
-	// A leader of the old release knows no newer version, so it has nothing to finish.
-	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest version that the servers support", r.base.StateVersion))
-	if !oldLeader && (err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "hint: ")) {
+	// There is nothing to finish if the leader has not heard from an upgraded server.
+	nothingToFinish := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest version", r.base.StateVersion))
+	isUpgraded := func(s *pb.ServerStatus) bool { return s.StateVersionKnown > r.base.StateVersion }
+	if nothingToFinish && slices.ContainsFunc(before.Servers, isUpgraded) {
+		after, err := r.c.Status(r.ctx)
+		r.c.Must(err)
+		nothingToFinish = after.LeaderId != before.LeaderId
+	}
+	if !nothingToFinish && (err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "hint: ")) {
 		r.t.Errorf("llmos upgrade finish: %s%v, want %q and a hint", out, err, want)
 	}
 	r.checkStateVersion(r.base.StateVersion)

@@ -35,6 +35,7 @@ The exit code is 1 if the cluster state fails an internal consistency check.`,
 				if err != nil {
 					return err
 				}
+				noteOutdatedLeader(status.Upgrade, status.Servers)
 				if err := a.PrintResult(&f, status, func() {
 					if ShowStatus(a, status); s.TaskSocket == "" {
 						a.PrintData("\nif the cluster uses single sign-on, log in with: llmos login %s\n", loginAddress(s))

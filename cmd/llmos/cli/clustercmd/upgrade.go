@@ -3,6 +3,7 @@ package clustercmd
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -36,12 +37,11 @@ func UpgradeCommand(a *clibase.App) *cobra.Command {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leader %s runs llmos %s, which does not support this command", status.LeaderId, status.Version).
 				Hint("upgrade all servers first")
 		}
+		noteOutdatedLeader(status.GetUpgrade(), status.GetServers())
 		return status.GetUpgrade(), err
 	})
 	finish := newUpgradeSubcommand(a, "finish", "Finalize the upgrade now and enable new features",
-		upgradeFinishLong, "  llmos upgrade finish", func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
-			return s.FinishUpgrade(ctx, &pb.FinishUpgradeRequest{})
-		})
+		upgradeFinishLong, "  llmos upgrade finish", finishUpgrade)
 	var release bool
 	hold := newUpgradeSubcommand(a, "hold", "Prevent the upgrade from being finalized automatically",
 		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release",
@@ -51,6 +51,37 @@ func UpgradeCommand(a *clibase.App) *cobra.Command {
 	hold.Flags().BoolVar(&release, "release", false, "remove the hold, so that llmos finalizes the upgrade automatically")
 	cmd.AddCommand(finish, hold)
 	return cmd
+}
+
+func finishUpgrade(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
+	u, err := s.FinishUpgrade(ctx, &pb.FinishUpgradeRequest{})
+	if err != nil {
+		return nil, err
+	}
+	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
+	if err != nil {
+		return nil, err
+	}
+	noteOutdatedLeader(u, status.Servers)
+	if u.WaitsFor != "" {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot finish the upgrade: %s", u.WaitsFor).Hint("upgrade all servers first")
+	}
+	return u, nil
+}
+
+// noteOutdatedLeader sets u.WaitsFor if a server supports a newer state version than the leader. Such a leader
+// reports that no upgrade is in progress. u may be nil.
+func noteOutdatedLeader(u *pb.Upgrade, servers []*pb.ServerStatus) {
+	if u == nil || u.WaitsFor != "" || u.StateVersionNext > u.StateVersion {
+		return
+	}
+	isNewer := func(s *pb.ServerStatus) bool { return s.StateVersionKnown > u.StateVersion }
+	for _, s := range servers {
+		if s.Leader && !isNewer(s) && slices.ContainsFunc(servers, isNewer) {
+			u.WaitsFor = fmt.Sprintf("server %s at %s runs llmos %s, which supports only state versions up to %d",
+				s.Id, s.Addr, s.Version, s.StateVersionKnown)
+		}
+	}
 }
 
 func newUpgradeSubcommand(a *clibase.App, use, short, long, example string,

@@ -25,3 +25,23 @@ func TestUpgradeStatusDescribesStateVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestOutdatedLeaderBlocksTheUpgrade(t *testing.T) {
+	for _, c := range []struct {
+		leader, follower uint32
+		want             string
+	}{
+		{9, 9, ""},
+		{9, 0, ""},
+		{9, 10, "server a at a:7300 runs llmos old, which supports only state versions up to 9"},
+	} {
+		u := &pb.Upgrade{StateVersion: 9, StateVersionNext: 9}
+		noteOutdatedLeader(u, []*pb.ServerStatus{
+			{Id: "a", Addr: "a:7300", Version: "old", Leader: true, StateVersionKnown: c.leader},
+			{Id: "b", StateVersionKnown: c.follower},
+		})
+		if u.WaitsFor != c.want {
+			t.Errorf("with a follower at version %d, WaitsFor = %q, want %q", c.follower, u.WaitsFor, c.want)
+		}
+	}
+}
