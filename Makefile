@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
 
-VERSION  ?= $(shell deploy/packages/version)$(if $(findstring -dirty,$(shell git describe --always --dirty 2>/dev/null)),.dirty)
+VERSION   = $(shell deploy/packages/version)
 BIN      := bin
 FUZZTIME ?= 60s
 MINUTES  ?= 5

@@ -99,8 +99,8 @@ func TestPlanFollowsFromFacts(t *testing.T) {
 }
 
 func TestOnlyReleaseVersionsAreOrdered(t *testing.T) {
-	ordered := []string{"0.1.999+g4e47a29", "0.1.2105+g1234567", "0.10.0", "0.10.0+2950.g4e47a29.dirty", "0.10.0+2951.g1234567",
-		"v1.2.0", "1.2.0+9.gffffff", "1.2.0+15.g4e47a29", "1.10.0"}
+	ordered := []string{"0.1.999+g4e47a29", "0.1.2105+g1234567", "0.10.0+2950.g4e47a29.dirty", "0.10.0+2951.g1234567",
+		"0.11.0+0.g1234567", "v1.1.0", "1.2.0+9.gffffff", "1.2.0+15.g4e47a29", "1.10.0"}
 	for i, a := range ordered {
 		for j, b := range ordered {
 			if isOlder(a, b) != (i < j) {
@@ -109,6 +109,11 @@ func TestOnlyReleaseVersionsAreOrdered(t *testing.T) {
 		}
 		if isOlder(a, "12345678") || isOlder("unknown", a) {
 			t.Errorf("%s is ordered against a development build", a)
+		}
+	}
+	for _, uncounted := range []string{"0.10.0", "0.10.0+0.g4e47a29"} { // from a source archive and a shallow clone
+		if counted := "0.10.0+2950.g1234567"; isOlder(uncounted, counted) || isOlder(counted, uncounted) {
+			t.Errorf("%s is ordered against %s, want an unknown order", uncounted, counted)
 		}
 	}
 }

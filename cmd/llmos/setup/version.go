@@ -9,7 +9,8 @@ import (
 // This file checks the version of the new binary against the cluster.
 
 // releaseNumbers returns the numbers that order a version from deploy/packages/version, such as
-// 1.2.0 or 1.2.0+15.g4e47a29. It returns nil for other text, such as a commit hash.
+// 1.2.0 or 1.2.0+15.g4e47a29. It returns nil for other text, such as a commit hash. The
+// count of commits is omitted if the build did not know that count.
 func releaseNumbers(version string) []int {
 	release, build, _ := strings.Cut(strings.TrimPrefix(version, "v"), "+")
 	var numbers []int
@@ -24,14 +25,17 @@ func releaseNumbers(version string) []int {
 		return nil
 	}
 	count, _, _ := strings.Cut(build, ".")
-	commits, _ := strconv.Atoi(count) // 0 if the version has no count
-	return append(numbers, commits)
+	if commits, err := strconv.Atoi(count); err == nil && commits > 0 {
+		numbers = append(numbers, commits)
+	}
+	return numbers
 }
 
 // isOlder reports whether version a is known to precede version b.
 func isOlder(a, b string) bool {
 	x, y := releaseNumbers(a), releaseNumbers(b)
-	return x != nil && y != nil && slices.Compare(x, y) < 0
+	known := min(len(x), len(y))
+	return slices.Compare(x[:known], y[:known]) < 0
 }
 
 // checkVersion returns an error if the plan must not install the given version on h.
