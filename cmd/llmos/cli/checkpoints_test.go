@@ -63,3 +63,14 @@ func TestStoreStatusDistinguishesSavesOfOneStep(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyListSuggestsACheckpointPathOnlyIfTheJobHasNone(t *testing.T) {
+	for path, want := range map[string]string{"": "checkpoint: {path: out}\n", "runs": "job train-1 has saved no checkpoints in runs\n"} {
+		a, _, note := clitest.NewTestApp()
+		job := &pb.Job{Spec: &pb.JobSpec{Checkpoint: &pb.CheckpointSpec{Path: path}}}
+		datacmd.ShowCheckpoints(a, job, &pb.ListCheckpointsResponse{JobId: "train-1"})
+		if !strings.HasSuffix(note.String(), want) {
+			t.Errorf("with the path %q, llmos checkpoints printed %q, want the suffix %q", path, note, want)
+		}
+	}
+}

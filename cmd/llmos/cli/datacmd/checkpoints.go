@@ -102,6 +102,10 @@ func ShowCheckpoints(a *clibase.App, job *pb.Job, list *pb.ListCheckpointsRespon
 	if len(list.Checkpoints) == 0 && (len(list.Refused) > 0 || list.StoreStatus.GetNewest() != nil) {
 		return
 	}
+	if path := job.GetSpec().GetCheckpoint().GetPath(); len(list.Checkpoints) == 0 && path != "" {
+		a.Eprintf("job %s has saved no checkpoints in %s\n", list.JobId, clibase.SanitizeLine(path))
+		return
+	}
 	if len(list.Checkpoints) == 0 {
 		a.Eprintf("job %s has no checkpoints yet; to enable checkpoints, the job file needs a line such as: checkpoint: {path: out}\n", list.JobId)
 		return
