@@ -9,11 +9,13 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -126,7 +128,7 @@ func (c *changes) addLine(l line) {
 // addDiff records the changes to tracked files.
 func (c *changes) addDiff(root, base string) error {
 	// The flags override the user's settings for the format of a diff.
-	format := []string{"--unified=0", "--inter-hunk-context=0", "--no-prefix", "--no-renames", "--no-color", "--no-ext-diff"}
+	format := []string{"--unified=0", "--inter-hunk-context=0", "--no-prefix", "--no-renames", "--no-color", "--no-ext-diff", "--text"}
 	diff, err := git(root, slices.Concat([]string{"-c", "core.quotePath=false", "diff", base}, format, goSources)...)
 	if err != nil {
 		return err
@@ -166,6 +168,9 @@ func (c *changes) addUntracked(root string) error {
 	}
 	for path := range strings.FieldsFuncSeq(paths, func(r rune) bool { return r == 0 }) {
 		source, err := os.ReadFile(filepath.Join(root, path))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // a dangling link, such as an editor's lock file
+		}
 		if err != nil {
 			return err
 		}
@@ -177,6 +182,7 @@ func (c *changes) addUntracked(root string) error {
 }
 
 func columns(text string) int {
+	text = strings.TrimSuffix(text, "\r")
 	return utf8.RuneCountInString(text) + (tabColumns-1)*strings.Count(text, "\t")
 }
 
