@@ -64,7 +64,8 @@ func finishUpgrade(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error)
 	}
 	noteOutdatedLeader(u, status.Servers)
 	if u.WaitsFor != "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot finish the upgrade: %s", u.WaitsFor).Hint("upgrade all servers first")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot finish the upgrade: %s", u.WaitsFor).
+			Hint("upgrade all servers first")
 	}
 	return u, nil
 }
