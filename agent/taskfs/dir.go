@@ -202,6 +202,16 @@ func (d *Dir) Rename(from, to string) error {
 	})
 }
 
+// SetPermissions changes the permissions of a file that OpenFile has created. A file server may map root
+// to another user, so the change needs the task's user too. A file system with fixed permissions is no error.
+func (d *Dir) SetPermissions(f *os.File, perm fs.FileMode) error {
+	err := AsUser(d.access.user, func() error { return f.Chmod(perm) })
+	if errors.Is(err, unix.EPERM) || errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
 // SetModified sets the modification time of a file or link, in Unix nanoseconds.
 func (d *Dir) SetModified(name string, modified int64) error {
 	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(modified)}

@@ -280,3 +280,23 @@ func BenchmarkLstat(b *testing.B) {
 		d.Close()
 	}
 }
+
+func TestSetPermissionsActsAsTheTaskUser(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the test needs root")
+	}
+	dir := t.TempDir()
+	failOnError(t, os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o777), os.WriteFile(dir+"/foreign", nil, 0o644))
+	d := mustOpenDir(t, NewAccess(&syscall.Credential{Uid: nobodyUID, Gid: nobodyUID}, nil, nil), dir)
+	// The task's user cannot change the foreign file, as on a file system with fixed permissions.
+	for name, want := range map[string]fs.FileMode{"new": 0o666, "foreign": 0o644} {
+		f, err := d.OpenFile(name, os.O_RDONLY|os.O_CREATE, 0o600)
+		failOnError(t, err)
+		failOnError(t, d.SetPermissions(f, 0o666), f.Close())
+		info, err := d.Stat(name)
+		failOnError(t, err)
+		if info.Mode() != want {
+			t.Errorf("the file %s has the mode %v, want %v", name, info.Mode(), want)
+		}
+	}
+}

@@ -322,7 +322,7 @@ func (r *treeRestore) copyFromPeers(ctx context.Context, f savetree.File, name s
 		err = sourceError{r.tree.parts[f.Part].ExplainReadError(err)}
 	}
 	if err == nil {
-		err = out.Chmod(f.Mode.Perm()) // the umask has applied to the new file
+		err = r.dir.Root.SetPermissions(out, f.Mode.Perm()) // the umask has applied to the new file
 	}
 	if err = errors.Join(err, out.Close()); err != nil {
 		_ = r.dir.Root.RemoveAll(name) // the file has its full size, and would look complete

@@ -81,7 +81,7 @@ func CopyFile(from *taskfs.Dir, name string, to *taskfs.Dir, toName string, perm
 	}
 	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
 	if err == nil {
-		err = out.Chmod(perm) // the umask has applied to the new file
+		err = to.SetPermissions(out, perm) // the umask has applied to the new file
 	}
 	return errors.Join(err, out.Close())
 }
