@@ -134,7 +134,8 @@ func startPackageIndex(t *testing.T, beforeDownload func(int32, *http.Request)) 
 	if exec.Command("/usr/bin/python3", "-c", "import ensurepip").Run() != nil {
 		t.Skip("the system's Python has no venv module")
 	}
-	wheel := zipFiles(t, "greet.py", "import sys\ndef main():\n    print('hello from', sys.prefix)\n",
+	// The line takes one write, because a followed log shows a line in pieces if the task pauses within the line.
+	wheel := zipFiles(t, "greet.py", "import sys\ndef main():\n    sys.stdout.write(f'hello from {sys.prefix}\\n')\n",
 		"greet-1.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: greet\nVersion: 1.0\n", "greet-1.0.dist-info/WHEEL", wheelMetadata,
 		"greet-1.0.dist-info/entry_points.txt", "[console_scripts]\ngreet = greet:main\n", "greet-1.0.dist-info/RECORD", "")
 	x := &packageIndex{beforeDownload: beforeDownload}
