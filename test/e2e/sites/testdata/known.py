@@ -3,12 +3,14 @@
 In each step, site N adds N + 1 to every weight.
 """
 
+import atexit
 import hashlib
 import json
 import os
 import pathlib
 import sys
 import time
+import weakref
 
 import torch
 from torch import nn
@@ -18,6 +20,7 @@ import llmos.torch
 fault, rounds = sys.argv[1], int(sys.argv[2])
 site = int(os.environ["LLMOS_ARRAY_INDEX"])
 EVERY = 2
+groups = []
 torch.set_num_threads(1)
 llmos.torch.init()
 
@@ -42,6 +45,13 @@ class OnDevice(torch.Tensor):
         return args[0] if name == "copy_" else cls(result)
 
 
+@atexit.register  # runs after the handlers of Sites
+def check_group_is_destroyed():
+    if any(group() is not None for group in groups):
+        print("the threads of Gloo still run, and can abort the exit", flush=True)
+        os._exit(4)
+
+
 def on_host(parameter):
     return getattr(parameter, "values_on_host", parameter.data)
 
@@ -57,6 +67,8 @@ if fault == "layout" and site == 1:
     while not client.get_run(1).snapshots:  # site 0 defines the run
         time.sleep(0.1)
 sites = llmos.torch.Sites(model, None, every=EVERY, grace=0.2 if fault == "slow" else 600, hook=False, outer_momentum=0.5 * (fault == "device"))
+if llmos.world_size() > 1:
+    groups.append(weakref.ref(sites._exchange._ranks._group))
 
 
 def let_round_close_without_site_1():

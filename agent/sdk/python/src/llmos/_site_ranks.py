@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import atexit
+import contextlib
 import hashlib
+import os
 from datetime import timedelta
 from typing import Any, Callable, List, TypeVar
 
@@ -34,6 +37,15 @@ class Ranks:
         if self.count > 1:
             # NCCL would abort a long wait, and cannot send host memory.
             self._group = dist.new_group(backend="gloo", timeout=_GROUP_TIMEOUT)
+            atexit.register(self._end_threads, os.getpid())
+
+    def _end_threads(self, owner_pid: int) -> None:
+        """Destroy the group. A Gloo thread aborts the process if it frees a tensor while the interpreter shuts down."""
+        if os.getpid() != owner_pid:  # a forked process has no such threads
+            return
+        with contextlib.suppress(AssertionError, RuntimeError, ValueError):  # the script may have destroyed all groups
+            dist.destroy_process_group(self._group)
+        self._group = None  # dropping the last reference waits for the threads
 
     def gather(self, value: _T) -> List[_T]:
         """Return the values of all ranks, in rank order."""
