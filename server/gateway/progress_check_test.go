@@ -197,7 +197,8 @@ func TestSlowPrefillIsNotHedged(t *testing.T) {
 				answer <- body
 			}()
 			<-held
-			r.postChatCompletion("m", `,"user":"short"`)
+			short, _ := r.postChatCompletion("m", `,"user":"short"`)
+			_ = short.Body.Close()
 			// A later check shows that the gateway has used the results of the earlier checks.
 			for checks := 0; ; {
 				select {
