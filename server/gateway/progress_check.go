@@ -56,7 +56,7 @@ func (ex *exchange) isReplicaStalled(r *replica, pickReq balance.Request, now ti
 	if !s.balancer.IsRequestStalled(r.id, pickReq, now) {
 		return false
 	}
-	if r.removed || !openai.IsGeneration(ex.endpoint) { // other results do not depend on the replica
+	if r.removed || !openai.IsGeneration(ex.endpoint) { // only a generation's result depends on the replica
 		return true
 	}
 	c := &r.progress

@@ -269,8 +269,9 @@ func (c *fetchChains) considerUpstream(best *upstreamChoice, m *chainMember, nod
 	if c.needsRelay(node) {
 		rank[0] += relayPenalty
 	}
-	order := cmp.Or(slices.Compare(rank[:], best.rank[:]), cmp.Compare(node, best.node))
-	if best.node == "" || order < 0 {
+	order := slices.Compare(rank[:], best.rank[:])
+	winsTie := order == 0 && node < best.node
+	if best.node == "" || order < 0 || winsTie {
 		*best = upstreamChoice{node: node, rank: rank}
 	}
 }
