@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -216,4 +217,13 @@ func TestInvalidConfigErrorNamesField(t *testing.T) {
 			t.Error(err)
 		}
 	}
+}
+
+func TestNewClusterElectsItsLeaderWithoutATimeout(t *testing.T) {
+	cfg := newTestConfig(filepath.Join(t.TempDir(), "data"))
+	cfg.Bootstrap = true
+	cfg.Timing.HeartbeatTimeout = time.Hour
+	cfg.Timing.ElectionTimeout = time.Hour
+	s := startServer(t, cfg)
+	mustPropose(t, s, submitJobCommand("first"))
 }

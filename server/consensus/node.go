@@ -153,7 +153,14 @@ func (n *Node) startRaft(c Config, logger hclog.Logger, stable *raftstore.Stable
 	n.started.Store(n.raft)
 	n.logs.EnableAsyncLeaderWrites(n.raft)
 	n.Transport.enableFastFailover(n.raft)
-	return n.initElectionGate(c)
+	if err := n.initElectionGate(c); err != nil {
+		return err
+	}
+	if c.FirstStart == StartBootstrap {
+		// A new cluster has no other server, so waiting for a leader's heartbeat would only delay the start.
+		n.Transport.Gate.Campaign()
+	}
+	return nil
 }
 
 // isLeaderInTerm reports whether this server is the leader in term. It is safe to call from Raft's
