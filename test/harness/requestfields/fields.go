@@ -110,6 +110,15 @@ func (l Limit) Fill(request proto.Message, size int) {
 		addEntry(m, field, strings.Repeat("a/", size/2+1)[:size])
 		return
 	}
+	if field.IsList() && !bounds.HasText(field) {
+		// The entries share one value, because allocating 400,000 messages is slower than sending them.
+		entries := m.Mutable(field).List()
+		empty := entries.NewElement()
+		for range size - entries.Len() {
+			entries.Append(empty)
+		}
+		return
+	}
 	for i := countEntries(m, field); i < size; i++ {
 		addEntry(m, field, "a"+strconv.Itoa(i))
 	}
@@ -122,7 +131,7 @@ func countEntries(m protoreflect.Message, field protoreflect.FieldDescriptor) in
 	return m.Get(field).List().Len()
 }
 
-// addEntry sets a field, or adds an entry to it. The entry has the given text if it can have text.
+// addEntry sets a field to text, or adds text to it as a list entry or a map key.
 func addEntry(m protoreflect.Message, field protoreflect.FieldDescriptor, text string) {
 	value := protoreflect.ValueOfString(text)
 	if field.Kind() == protoreflect.BytesKind {
@@ -134,10 +143,7 @@ func addEntry(m protoreflect.Message, field protoreflect.FieldDescriptor, text s
 		entries.Set(value.MapKey(), entries.NewValue())
 	case !field.IsList():
 		m.Set(field, value)
-	case bounds.HasText(field):
-		m.Mutable(field).List().Append(value)
 	default:
-		entries := m.Mutable(field).List()
-		entries.Append(entries.NewElement())
+		m.Mutable(field).List().Append(value)
 	}
 }
