@@ -73,11 +73,8 @@ command:
 	}
 	c.Devices = "none" // the second node can store data, but cannot run the jobs
 	addAgent := func() {
-		p, err := c.AddAgent(c.Ctx, len(c.Agents))
-		if err != nil {
-			t.Fatal(err)
-		}
-		c.Agents = append(c.Agents, p)
+		_, err := c.AddAgent(c.Ctx, len(c.Agents))
+		c.Must(err)
 	}
 	addAgent()
 	if err := c.WaitReady(c.Ctx); err != nil {

@@ -197,11 +197,9 @@ func TestCARotationKeepsClusterAvailable(t *testing.T) {
 	if s := runCLI(t, c, "login", before, "--server", c.Servers[0].Addr, "--client-dir", filepath.Join(t.TempDir(), "never")); s.code == 0 {
 		t.Error("llmos login with a token of the old CA succeeded, want a failure")
 	}
-	next, err := c.AddAgent(c.Ctx, 2)
-	if err != nil {
+	if _, err := c.AddAgent(c.Ctx, 2); err != nil {
 		t.Fatal(err)
 	}
-	c.Agents = append(c.Agents, next)
 	for _, p := range append(c.Servers, c.Agents[:2]...) { // restart each member to check the certificates on its disk
 		p.Kill()
 		if err := p.Start(); err != nil {

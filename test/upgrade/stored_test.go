@@ -188,7 +188,6 @@ func startFromFixture(t *testing.T, r release) *fixture.Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Agents = append(c.Agents, agent)
 	c.WaitForStdout(agent.Addr, "nodes") // the stored state has the agent's former address
 	return c
 }

@@ -40,14 +40,13 @@ func startGateway(ctx context.Context, s *side) (workload, error) {
 
 // startService starts an agent and the service, and waits until the service responds.
 func (w *gatewayWorkload) startService(ctx context.Context, gateway string) error {
-	agent, err := w.cluster.AddAgent(ctx, 0)
-	if err != nil {
+	if _, err := w.cluster.AddAgent(ctx, 0); err != nil {
 		return err
 	}
-	w.cluster.Agents = append(w.cluster.Agents, agent)
 	if err := w.cluster.WaitReady(ctx); err != nil {
 		return err
 	}
+	var err error
 	w.service, err = trivial.StartService(ctx, w.cluster, gateway)
 	return err
 }

@@ -34,9 +34,8 @@ func agentPrefixes() map[string][]string {
 
 func (l *laptop) addAgents(count int) {
 	for range count {
-		added, err := l.AddAgent(l.Ctx, len(l.Agents))
+		_, err := l.AddAgent(l.Ctx, len(l.Agents))
 		l.Must(err)
-		l.Agents = append(l.Agents, added)
 	}
 }
 

@@ -55,9 +55,8 @@ func TestShellFetchesItsFilesOnNodeWithoutCopy(t *testing.T) {
 	l.runCLI("shell", "--keep", "--name", "box", "--gpus", "1", "--", "sh", "-c", "echo edited >notes.txt").checkOutput(0)
 	l.runCLI("run", "--name", "urgent", "--priority", "high", "-n", "2", "--gpus", "1", "--", "sleep", "600").checkOutput(0)
 	l.waitForAttempt("urgent", 1)
-	added, err := l.AddAgent(l.Ctx, len(l.Agents))
+	_, err := l.AddAgent(l.Ctx, len(l.Agents))
 	l.Must(err)
-	l.Agents = append(l.Agents, added)
 	l.waitForAttempt("box", 2)
 	l.runCLI("exec", "-n", "box", "--", "cat", "notes.txt").checkOutput(0, "edited\n")
 }

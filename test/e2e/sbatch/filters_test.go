@@ -19,9 +19,8 @@ import (
 func startTwoPartitions(t *testing.T) (c *fixture.Cluster, s *shell, api pb.ClusterServiceClient) {
 	c, s = startCluster(t, 1, 1)
 	c.AgentArgs = func(int) []string { return []string{"--cpu", "2", "--label", "partition=side"} }
-	agent, err := c.AddAgent(c.Ctx, 1)
+	_, err := c.AddAgent(c.Ctx, 1)
 	c.Must(err)
-	c.Agents = append(c.Agents, agent)
 	s.waitFor("sinfo -h -p side -o %t", "idle")
 	conn, err := c.Client()
 	c.Must(err)

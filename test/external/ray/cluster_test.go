@@ -131,7 +131,6 @@ func (c *testCluster) loseNodeOfRank(job string, rank int32) {
 	view := c.WaitForJob(job, "the tasks", func(v *pb.JobView) bool { return len(v.GetTasks()) > 0 })
 	task := view.Tasks[slices.IndexFunc(view.Tasks, func(t *pb.Task) bool { return t.Rank == rank && t.Epoch == view.Job.Epoch })]
 	c.Agents[slices.IndexFunc(c.Agents, func(p *rig.Process) bool { return p.HasTask(task.Id) })].KillHost()
-	added, err := c.AddAgent(c.Ctx, len(c.Agents))
+	_, err := c.AddAgent(c.Ctx, len(c.Agents))
 	c.Must(err)
-	c.Agents = append(c.Agents, added)
 }

@@ -112,11 +112,9 @@ func (c *Cluster) start(ctx context.Context) error {
 		}
 	}
 	for i := range c.Config.Agents {
-		p, err := c.AddAgent(ctx, i)
-		if err != nil {
+		if _, err := c.AddAgent(ctx, i); err != nil {
 			return err
 		}
-		c.Agents = append(c.Agents, p)
 	}
 	return c.WaitReady(ctx)
 }
@@ -159,7 +157,8 @@ func (c *Cluster) AddServer(ctx context.Context, i int) (*Process, error) {
 	return p, p.Start()
 }
 
-// AddAgent starts agent i, which joins with a new token.
+// AddAgent starts agent i, which joins with a new token. It appends the agent to c.Agents, so that
+// Close stops the agent.
 func (c *Cluster) AddAgent(ctx context.Context, i int) (*Process, error) {
 	p, err := c.NewAgent(i)
 	if err != nil {
@@ -170,6 +169,7 @@ func (c *Cluster) AddAgent(ctx context.Context, i int) (*Process, error) {
 		return nil, err
 	}
 	p.argv, p.firstStartArgs = append(p.argv, "--join", c.ServerAddrs()), []string{"--token", token}
+	c.Agents = append(c.Agents, p)
 	return p, p.Start()
 }
 
