@@ -169,6 +169,7 @@ func TestOneJobDrainsOnlyShareOfCluster(t *testing.T) {
 
 func TestRejectedArrayLeavesOnlyNodeToOtherJobs(t *testing.T) {
 	skipIfShort(t)
+	t.Parallel() // the test mostly waits for the prolog's backoff
 	d := hookDir{t, t.TempDir()}
 	args := []string{"--prolog", d.script("prolog", `[ $LLMOS_JOB_NAME != rejected ] || { echo no allocation; exit 1; }`)}
 	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 1, Devices: "1xH100-80GB", AgentArgs: func(int) []string { return args }}, testTimeout)

@@ -64,6 +64,7 @@ func TestUpdateWithoutCapacityIsReportedAtSubmission(t *testing.T) {
 
 func TestLossOfReplicasIsReportedBeforehand(t *testing.T) {
 	skipIfShort(t)
+	t.Parallel() // the test mostly waits for the rollout's timers
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's model server needs python3")
 	}

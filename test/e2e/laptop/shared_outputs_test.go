@@ -67,6 +67,10 @@ cp -p run.sh out/config
 }
 
 func TestOutputIsReservedByItsRealPath(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the second job waits 10 seconds for the path")
+	}
+	t.Parallel()
 	l := startLaptop(t, 2)
 	dir := writableDir(t)
 	link := publicTempDir(t) + "/link"
@@ -93,6 +97,10 @@ command: 'mkdir -p out; touch out/a; echo started; until [ -e `+link+`.end ]; do
 }
 
 func TestRunFailsIfAnotherRunReplacedItsFile(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the retries take several seconds")
+	}
+	t.Parallel()
 	l := startLaptop(t, 1)
 	for _, c := range []struct {
 		name, other, retry string

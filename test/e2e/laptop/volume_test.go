@@ -76,6 +76,10 @@ func TestVolumeHasOneWriterAndMovesWithItsFiles(t *testing.T) {
 }
 
 func TestDrainWarnsThatServiceWithVolumeStopsFirst(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a new leader waits 10 seconds before it stops a replica")
+	}
+	t.Parallel()
 	requireProgram(t, "/usr/bin/python3")
 	l := startLaptop(t, 2)
 	l.runCLI("volume", "create", "db").checkOutput(0)

@@ -229,7 +229,12 @@ func (p *Process) ReplaceBinary(program string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(p.program+".new", b, 0o755); err != nil {
+	// A parallel test must not fork during the write. Its child would inherit the open file, and
+	// starting the binary would fail with ETXTBSY.
+	syscall.ForkLock.RLock()
+	err = os.WriteFile(p.program+".new", b, 0o755)
+	syscall.ForkLock.RUnlock()
+	if err != nil {
 		return err
 	}
 	return os.Rename(p.program+".new", p.program)
