@@ -211,11 +211,14 @@ compile-latest-release:
 compile-nfpm:
 	@$(FAST_BUILD) $(NFPM) --version >/dev/null
 
+# SIGINT ends each run, because before Go 1.27 the end of -fuzztime can fail a target that found nothing (go.dev/issue/75804).
+STOP_FUZZING = timeout --foreground --preserve-status --signal INT $(FUZZTIME)
+
 fuzz: ## run every fuzz target for FUZZTIME each
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
 	  for target in $$(grep -oE '^func Fuzz[A-Za-z0-9_]+' $$file | cut -c6-); do \
 	    echo "== $$file $$target"; \
-	    go test ./$$(dirname $$file) -run '^$$' -fuzz "^$$target$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 5s; \
+	    go test ./$$(dirname $$file) -run '^$$' -fuzz "^$$target$$" -fuzzminimizetime 5s -exec '$(STOP_FUZZING)'; \
 	  done; done
 
 test-console: build ## test the web console in Chromium against real clusters and save screenshots (PICTURES=DIR)
