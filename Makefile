@@ -211,7 +211,8 @@ compile-latest-release:
 compile-nfpm:
 	@$(FAST_BUILD) $(NFPM) --version >/dev/null
 
-# SIGINT ends each run, because before Go 1.27 the end of -fuzztime can fail a target that found nothing (go.dev/issue/75804).
+# In Go 1.26, a target can fail when -fuzztime expires, although no input has failed (go.dev/issue/75804).
+# The fuzzer therefore stops on SIGINT instead. FUZZTIME is a number with one unit, such as 30s or 90m.
 STOP_FUZZING = timeout --foreground --preserve-status --signal INT $(FUZZTIME)
 
 fuzz: ## run every fuzz target for FUZZTIME each
