@@ -16,7 +16,7 @@ import (
 // To change what a command writes, raise this number and keep the old behavior for older versions.
 // Name the behavior in package stateversion, and mark new commands and fields in the proto files
 // with the version that adds them.
-const StateVersion = 10
+const StateVersion = 11
 
 // initialStateVersion returns the state version that an InitCluster command requests. Only the
 // first release could omit the version.

@@ -150,19 +150,41 @@ const (
 	WeightsNames         = 9 // a service reserves the name of its weights artifact
 )
 
-// State version 10, which is not released yet.
+// State version 10.
 const (
+	ArrayOutputs   = 10 // the versions of an array's indices form one input
 	DropOldestSave = 10 // at the limit of checkpoint shards, the oldest step is deleted and the new save is stored
-	HookEvidence   = 10 // Job.hook_evidence and Node.prolog_history decide about holds and repeated drains
-	LateRejections = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
+	// FewerReplicas adds ServiceStatus.allow_fewer_replicas. Without that field, a rollout keeps the
+	// ready replicas that it cannot replace.
+	FewerReplicas     = 10
+	HookEvidence      = 10 // Job.hook_evidence and Node.prolog_history decide about holds and repeated drains
+	JobDeletion       = 10 // users delete finished jobs
+	LateRejections    = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
+	NetworkGroups     = 10 // Node.network_group, which allows gangs on outbound-only nodes that reach each other
+	NodeAddresses     = 10 // nodes report their IP addresses
+	PersonalKeys      = 10 // AccessKey.personal, for the API keys of members and tasks
+	ReleaseAwaitsLogs = 10 // the release of a pool's ready node is rejected until the node has counted its logs
+	RequestDigests    = 10 // SubmitJob.request_digests, by which a request with another spec can repeat an earlier request
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.
 	RestoredSaves   = 10
+	SaveOrder       = 10 // the record of an upload identifies one of several saves with the same registration time
 	SeparateOutputs = 10 // admission rejects runs that could write one output path at the same time
+	SiteRuns        = 10 // the rounds of jobs that train across sites, and the reserved names of their artifacts
 	StoredModels    = 10 // a sweep selects its best run by the value that belongs to the stored model
+	// StoredWheels lets an environment build publish its wheels as a second output. Such a build sends no
+	// notifications, like a build with one output.
+	StoredWheels    = 10
 	TaskDefaultUser = 10 // Task.default_user
 	TaskNetwork     = 10 // Node.task_network
-	JobDeletion     = 10 // users delete finished jobs
-	NodeAddresses   = 10 // nodes report their IP addresses
-	UnstoredFiles   = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a finished job
+	// TemporaryOutputCheck rejects a job whose temporary output names an artifact of another queue. With
+	// earlier versions, such a job runs and then fails.
+	TemporaryOutputCheck = 10
+	UnstoredFiles        = 10 // Task.unstored_files and partial_save; a removal counts the partial step of a finished job
+	Volumes              = 10 // volumes, and the reserved names of their artifacts
+)
+
+// State version 11, which is not released yet.
+const (
+	VolumeHistory = 11 // versions of volumes in use, their history, and the rule for their deletion
 )

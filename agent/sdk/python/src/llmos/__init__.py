@@ -87,7 +87,7 @@ __all__ = [
     "world_size",
 ]
 
-__version__ = "0.10.0"  # make docs copies the number from the file VERSION
+__version__ = "0.11.0"  # make docs copies the number from the file VERSION
 
 # __getattr__ imports the module of a public name on first use. Each submitted function runs in a
 # new process, and importing modules that the function does not need would delay its start.

@@ -1,4 +1,0 @@
-package stateversion
-
-// PersonalKeys adds AccessKey.personal, for the API keys of members and tasks.
-const PersonalKeys = 10
