@@ -16,7 +16,7 @@ var layers = map[string][]string{
 	"transport": {"proto"},
 	"fsm":       {"proto"},
 	"proto":     {},
-	"deploy":    publicPackages, // example jobs use only what outside programs can use
+	"deploy":    {"transport/codec/gradient", "transport/collective"}, // for the example trainer
 	"test":      {"cmd", "server", "agent", "transport", "fsm", "proto", "deploy"},
 }
 

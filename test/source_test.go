@@ -1,6 +1,6 @@
 // Package test checks the structure of the repository: import layers, purity, the dependencies of
-// the shim, the public Go API, and documentation that mirrors the code. Its subdirectories hold the
-// integration tests and benchmarks.
+// the shim, and documentation that mirrors the code. Its subdirectories hold the integration tests
+// and benchmarks.
 package test
 
 import (

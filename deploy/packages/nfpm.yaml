@@ -27,6 +27,7 @@ contents:
   - {src: "${TREE}/deploy/pools", dst: /usr/lib/llmos/deploy/pools, type: tree, expand: true}
   - {src: "${TREE}/deploy/watch", dst: /usr/lib/llmos/deploy/watch, type: tree, expand: true}
   - {src: "${TREE}/README.md", dst: /usr/lib/llmos/README.md, expand: true}
+  - {src: "${TREE}/CHANGELOG.md", dst: /usr/lib/llmos/CHANGELOG.md, expand: true}
   - {src: "${TREE}/THIRD_PARTY_NOTICES", dst: /usr/lib/llmos/THIRD_PARTY_NOTICES, expand: true}
   - {src: "${TREE}/LICENSE", dst: /usr/share/doc/llmos/copyright, expand: true}
   - {src: "${TREE}/deploy/systemd/*.service", dst: /usr/lib/systemd/system/, expand: true}

@@ -33,7 +33,7 @@ class ProgramHook(BuildHookInterface):
         if "linux" in platform:
             build_data["shared_scripts"][os.path.join(tree, "bin", "llmos-gpu-check")] = "llmos-gpu-check"
         linux_only = ("bin/charlm", "deploy", "test") if "linux" in platform else ()
-        for name in ("README.md", "THIRD_PARTY_NOTICES", "docs", *linux_only):
+        for name in ("README.md", "CHANGELOG.md", "THIRD_PARTY_NOTICES", "docs", *linux_only):
             build_data["shared_data"][os.path.join(tree, name)] = f"lib/llmos/{name}"
 
     def build(self) -> str:

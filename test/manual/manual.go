@@ -71,7 +71,7 @@ func Read(path string) (*Page, error) {
 	return Parse(path, src), nil
 }
 
-// ReadAll reads the README and every page in docs.
+// ReadAll reads the README, the changelog and every page in docs.
 func ReadAll() ([]*Page, error) {
 	root, err := rig.Root()
 	if err != nil {
@@ -81,7 +81,11 @@ func ReadAll() ([]*Page, error) {
 	if err != nil {
 		return nil, err
 	}
-	pages := []*Page{readme}
+	changelog, err := Read("CHANGELOG.md")
+	if err != nil {
+		return nil, err
+	}
+	pages := []*Page{readme, changelog}
 	err = fs.WalkDir(os.DirFS(root), "docs", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".md" {
 			return err

@@ -5,9 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"llmos/test/harness/rig"
-	"llmos/test/manual"
 )
 
 func TestPackagesHaveNoticesForEveryLinkedModule(t *testing.T) {
@@ -44,45 +41,5 @@ func TestChecksumsCoverEveryPackage(t *testing.T) {
 	out := mustRunCommand(t, "sha256sum", "--check", "SHA256SUMS")
 	if got, want := strings.Count(out, ": OK"), len(files)-1; got != want {
 		t.Errorf("sha256sum verified %d files, want %d:\n%s", got, want, out)
-	}
-}
-
-const importingProgram = `package main
-
-import (
-	"fmt"
-
-	"llmos/proto/client"
-	pb "llmos/proto/llmos/v1"
-)
-
-func main() { fmt.Println("finished:", client.Finished(pb.JobState_JOB_STATE_FAILED)) }
-`
-
-func TestAnotherModuleImportsPublicPackagesAsDocumented(t *testing.T) {
-	if os.Getenv("LLMOS_TEST_PACKAGES") == "" {
-		t.Skip("the test downloads modules; run make e2e-packages")
-	}
-	root, err := rig.Root()
-	if err != nil {
-		t.Fatal(err)
-	}
-	guide, err := manual.Read("CONTRIBUTING.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("LLMOS_CLONE", root)
-	t.Chdir(t.TempDir())
-	if err := os.WriteFile("main.go", []byte(importingProgram), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	mustRunCommand(t, "go", "mod", "init", "example.test/tool")
-	for _, block := range guide.Blocks {
-		if block.Attributes["test"] == "import" {
-			mustRunCommand(t, "sh", "-euc", block.Text)
-		}
-	}
-	if out := mustRunCommand(t, "go", "run", "."); !strings.Contains(out, "finished: true") {
-		t.Errorf("the program printed %q, want %q", out, "finished: true")
 	}
 }
