@@ -52,6 +52,14 @@ var releaseScenarios = map[uint32][]string{
 		"named_prunes", "node", "notify", "notify_indirect", "pipeline", "pool", "queue", "repair",
 		"results", "resume_failure", "revise", "revision", "schedule", "secret", "service", "spares",
 		"stop", "store", "submit", "sweep", "temporary", "usage"},
+	// State version 10 changed saves, hooks, outputs and the removal of nodes, so its list also has the
+	// scenarios about older commands.
+	10: {"access", "array", "array_output", "array_rerun", "artifact", "artifact_names", "change",
+		"checkpoint", "checkpoint_tree", "cron", "delete_jobs", "depend", "evict", "gang", "give",
+		"hook_evidence", "hook_limit", "hook_outage", "hook_user_hold", "hooks", "keeper_ranks",
+		"last_replicated", "lost", "node", "notify", "notify_wheels", "personal_key", "pipeline", "pool",
+		"pool_logs", "queue", "repair", "restored_saves", "results", "revision", "service", "sites",
+		"stop", "store", "submit", "sweep", "temporary", "usage", "volume"},
 }
 
 // releaseRandomLogs lists, for each state version, the generators from which
@@ -62,6 +70,12 @@ var releaseRandomLogs = map[uint32][]randomLog{
 		{"random_rejected_weights", drawRunCommand, []string{"rejected weights", "replica ended"}},
 	},
 	9: {
+		{"random_weights", drawRunCommand, []string{"new weights", "evaluates"}},
+		{"random_rejected_weights", drawRunCommand, []string{"rejected weights", "replica ended"}},
+		{"random_rejected_inner_job", drawPipelineCommand, []string{"unblocked", "rejected inner job"}},
+		{"random_revoked_key", drawPipelineCommand, []string{"ready", "revoked key"}},
+	},
+	10: {
 		{"random_weights", drawRunCommand, []string{"new weights", "evaluates"}},
 		{"random_rejected_weights", drawRunCommand, []string{"rejected weights", "replica ended"}},
 		{"random_rejected_inner_job", drawPipelineCommand, []string{"unblocked", "rejected inner job"}},

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"llmos/fsm/snapshotframes"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -76,7 +78,8 @@ func TestSnapshotsOfOlderReleasesRestoreWithSameHash(t *testing.T) {
 // TestSnapshotsStayReadableByServersAtClusterStateVersion checks that a cluster at an older state
 // version writes snapshots that servers of that version can read.
 func TestSnapshotsStayReadableByServersAtClusterStateVersion(t *testing.T) {
-	for line, want := range map[string]uint32{"init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1 version=7": 7, "init c-1 version=8": 8, "init c-1 version=9": 9, "init c-1": StateVersion} {
+	for want := uint32(stateversion.FirstRelease); want <= StateVersion; want++ {
+		line := fmt.Sprintf("init c-1 version=%d", want)
 		k := newScenario(t)
 		k.runLine(line)
 		var snapshot bytes.Buffer
