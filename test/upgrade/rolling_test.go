@@ -41,8 +41,8 @@ type rollingUpgrade struct {
 }
 
 // TestRollingUpgradeKeepsWorkloadsRunning upgrades the servers and agents of a released cluster one
-// by one in random order, and kills leaders along the way. Training jobs, a service and short jobs
-// run throughout.
+// by one in random order, and kills leaders along the way. Training jobs, a service, short jobs and
+// a task with a volume run throughout.
 func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	if os.Getenv(upgradeEnv) == "" {
 		t.Skip("make e2e-upgrade builds the released binary and runs this test")
@@ -61,8 +61,10 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, base: base, old: filepath.Join(old, "llmos"), current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 	c.Bin = bin // upgrade the CLI first
 	r.load = startLoad(r)
+	finishVolumeWriter := r.startVolumeWriter()
 	r.upgradeAllProcesses()
 	r.finishUpgrade()
+	finishVolumeWriter()
 	r.load.finishAndCheckNoJobRestarted()
 	if needsStateVersionRaise(base) {
 		r.checkOldBinaryExits()
@@ -204,12 +206,17 @@ func (r *rollingUpgrade) submitArrayJob(name string) {
 
 func (r *rollingUpgrade) checkStateVersion(want uint32) {
 	r.t.Helper()
-	status, err := r.c.Status(r.ctx)
+	checkStateVersion(r.t, r.c, want)
+}
+
+func checkStateVersion(t *testing.T, c *fixture.Cluster, want uint32) {
+	t.Helper()
+	status, err := c.Status(c.Ctx)
 	if err != nil {
-		r.t.Fatal(err)
+		t.Fatal(err)
 	}
 	if got := max(status.StateVersion, releases.First().StateVersion); got != want { // the first release reports no version
-		r.t.Errorf("the state has version %d, want %d", got, want)
+		t.Errorf("the state has version %d, want %d", got, want)
 	}
 }
 

@@ -91,6 +91,9 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	c.WaitForStdout("7", "checkpoints", "saves")
 	contents := []string{"server1", "agent1", "client"}
 	// addVersion6Objects takes the snapshot and the backup, so the newer objects must exist first.
+	if base.StateVersion >= 10 {
+		addVersion10Objects(t, c)
+	}
 	if base.StateVersion >= 9 {
 		addVersion9Objects(t, c)
 	}
@@ -102,6 +105,9 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	}
 	if base.StateVersion >= 6 {
 		contents = append(contents, addVersion6Objects(c.Ctx, t, c)...)
+	}
+	if base.StateVersion >= 10 {
+		addVolumeInUse(t, c) // after the snapshot, so that a later release replays these commands
 	}
 	for _, a := range c.Agents {
 		a.KillHost()
@@ -161,9 +167,8 @@ func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 func unpackFixture(t *testing.T, r release, members ...string) (fixtureDir string) {
 	t.Helper()
 	dir := t.TempDir()
-	// With -m, the files get the current time. The server would delete audit files that are older
-	// than 90 days.
-	args := append([]string{"-xzmf", filepath.Join("testdata", r.Commit+".tar.gz"), "-C", dir}, members...)
+	// The files keep their modes and times, because both are part of a volume's content.
+	args := append([]string{"-xzpf", filepath.Join("testdata", r.Commit+".tar.gz"), "-C", dir}, members...)
 	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
 		t.Fatalf("tar failed: %v: %s", err, out)
 	}
@@ -173,8 +178,15 @@ func unpackFixture(t *testing.T, r release, members ...string) (fixtureDir strin
 // startFromFixture starts the current binary on the stored data directories of a release.
 func startFromFixture(t *testing.T, r release) *fixture.Cluster {
 	t.Helper()
-	dir := unpackFixture(t, r)
+	return startFromUnpackedFixture(t, unpackFixture(t, r))
+}
+
+// startFromUnpackedFixture starts the current binary on a directory from unpackFixture.
+func startFromUnpackedFixture(t *testing.T, dir string) *fixture.Cluster {
+	t.Helper()
 	reissueCertificates(t, dir)
+	// The server would delete audit files that are older than 90 days.
+	runLocally(t, dir, "find server1 -exec touch {} +")
 	// An agent rejects a data directory of another host until this file is deleted.
 	if err := os.RemoveAll(filepath.Join(dir, "agent1", "place.json")); err != nil {
 		t.Fatal(err)
