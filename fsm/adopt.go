@@ -50,6 +50,9 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 	if !generation.IsEarlierEpoch(c.Version) || from.GetGeneration() >= generation.Number {
 		return nil
 	}
+	if f := a.adoptVolumeOfCopy(c); f != nil {
+		return f
+	}
 	artifact := a.txn.Artifact(c.Artifact)
 	if why := a.adoptionObstacle(c, artifact); why != "" {
 		return conflictError("to list the quarantined data, run: llmos data quarantine", "version %d of artifact %s cannot be adopted: %s", c.Version, truncateText(c.Artifact), why)
@@ -71,7 +74,7 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 	a.txn.PutArtifactVersion(next)
 	a.txn.PutArtifact(artifact)
 	if a.isVolumeArtifact(c.Artifact) {
-		return a.adoptVolumeVersion(next)
+		return a.adoptVolumeVersion(next, from.GetVolume())
 	}
 	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.adopted",
 		Message: fmt.Sprintf("version %d of artifact %s was missing from the restored state and was adopted from node %s", next.Version, next.Artifact, a.nodeName(c.NodeId))})

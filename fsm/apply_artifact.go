@@ -270,11 +270,12 @@ func (a *applier) updateArtifactHolder(c *pb.HoldArtifact) *pb.Fault {
 	}
 	if !c.Lost {
 		a.addArtifactHolder(existing, c.NodeId)
-		a.dropPreviousVolumeVersion(c.Artifact)
+		a.updateVolumeAfterCopyChange(existing, false)
 		return nil
 	}
 	if slices.Contains(existing.NodeIds, c.NodeId) {
 		a.removeArtifactHolder(existing, c.NodeId, truncateText(c.Reason))
+		a.updateVolumeAfterCopyChange(existing, true)
 	}
 	return nil
 }

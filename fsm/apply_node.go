@@ -311,10 +311,14 @@ func (a *applier) deleteNode(n *pb.Node, expired bool) *pb.Fault {
 	if f := a.removeNodeCheckpoints(n.Id); f != nil {
 		return f
 	}
-	for _, v := range a.txn.NodeArtifacts(n.Id) {
+	versions := a.txn.NodeArtifacts(n.Id)
+	for _, v := range versions {
 		a.removeArtifactHolder(v, n.Id, a.txn.Text("the node was removed"))
 	}
 	a.txn.DeleteNode(n.Id)
+	for _, v := range versions {
+		a.updateVolumeAfterCopyChange(v, true)
+	}
 	host := a.txn.PoolHost(n.PoolHost)
 	if a.markEnrollmentAbsent(n.Id, expired || host != nil); host != nil {
 		a.markHostForDeletion(host)

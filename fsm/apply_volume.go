@@ -17,6 +17,8 @@ import (
 const (
 	maxVolumes     = 50_000
 	minVolumeLimit = 1 << 20
+
+	minSaveIntervalMS = 1000
 )
 
 func (a *applier) changeVolume(c *pb.ChangeVolume, r *pb.Result) *pb.Fault {
@@ -37,6 +39,10 @@ func (a *applier) changeVolume(c *pb.ChangeVolume, r *pb.Result) *pb.Fault {
 		return a.removeOtherVolumeVersion(v, change.RemoveVersion)
 	case *pb.ChangeVolume_Remove:
 		return a.removeVolume(v)
+	case *pb.ChangeVolume_Save:
+		if a.hasVolumeHistory() {
+			return a.requestVolumeSave(v, change.Save)
+		}
 	}
 	return invalidFieldError("change", "the request contains no changes")
 }
@@ -55,6 +61,9 @@ func (a *applier) createVolume(c *pb.NewVolume, user string, r *pb.Result) *pb.F
 	if f := a.checkNewVolume(d); f != nil {
 		return f
 	}
+	if a.hasVolumeHistory() {
+		d.CreatedMs = a.txn.TimeMS()
+	}
 	v := &pb.Volume{Definition: d, CreatedMs: a.txn.TimeMS(), Generation: compat.ClusterGeneration(a.txn.Cluster()).Number}
 	if c.Content != nil {
 		if len(c.Content.NodeIds) != 1 || a.txn.Node(c.Content.NodeIds[0]) == nil {
@@ -64,10 +73,15 @@ func (a *applier) createVolume(c *pb.NewVolume, user string, r *pb.Result) *pb.F
 		if f := a.putVolumeVersion(d, v.Lease, c.Content, c.Content.NodeIds[0]); f != nil {
 			return f
 		}
-		a.makeVersionCurrent(v, v.Lease)
+		v.Version = v.Lease
+		v.StoredMs = a.txn.TimeMS()
 		v.UsedBytes = c.Content.SizeBytes
 	}
 	a.txn.PutVolume(v)
+	if first := state.VolumeVersion(a.txn, v, v.Version); first != nil && a.hasVolumeHistory() {
+		a.setVolumeState(first, &pb.VolumeState{Lease: v.Lease, UsedBytes: v.UsedBytes, AddedBytes: v.UsedBytes})
+		a.settleVolume(state.CopyVolume(v))
+	}
 	r.VolumeId = d.Id
 	return nil
 }
@@ -84,7 +98,7 @@ func (a *applier) checkNewVolume(d *pb.VolumeDefinition) *pb.Fault {
 		f := state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q",
 			truncateText(d.Queue))
 		return withField(f, "queue")
-	case a.txn.HasVolumeName(d):
+	case a.txn.VolumeWithName(d) != nil:
 		return withField(conflictError("choose another name", "queue %s already has the volume %s", d.Queue, d.Name), "name")
 	case a.txn.VolumeCount() >= maxVolumes:
 		return limitError("remove unused volumes with llmos volume rm", "the cluster has reached the limit of %d volumes", maxVolumes)
@@ -129,9 +143,60 @@ func (a *applier) recoverVolume(v *pb.Volume, confirmed *pb.VolumeRecovery) *pb.
 		next.StoredMs = plan.StoredMs
 		next.UsedBytes = min(state.VolumeVersion(a.txn, v, plan.Version).GetSizeBytes(), v.Definition.LimitBytes)
 	}
-	if plan.Version != v.Version {
-		next.Version = plan.Version
-		next.PreviousVersion = 0
+	if !a.hasVolumeHistory() {
+		if plan.Version != v.Version {
+			next.Version = plan.Version
+			next.PreviousVersion = 0
+		}
+		a.txn.PutVolume(next)
+		return nil
+	}
+	if plan.DiscardsChanges {
+		a.continueWithVersion(next, plan.Version)
+	}
+	a.settleVolume(next)
+	return nil
+}
+
+// continueWithVersion makes an existing version the newest one. The newer versions that no other version has
+// replaced are set aside. v must be a mutable copy.
+func (a *applier) continueWithVersion(v *pb.Volume, number uint64) {
+	line := a.volumeLine(v)
+	newest := line[:min(state.ProtectedPosition(line)+1, len(line))]
+	for _, version := range newest {
+		if version.Version == number {
+			break
+		}
+		a.changeVolumeState(v, version.Version, func(s *pb.VolumeState) {
+			s.SetAside = true
+			s.Deferred = false
+			s.ExpiresMs = 0
+		})
+	}
+	a.makeVersionCurrent(v, number)
+	// The new lease has no node. It ranks the version above the files of all earlier leases.
+	v.Lease = compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(v.Lease)
+	v.SavesAnswered = v.SavesRequested
+	a.changeVolumeState(v, number, func(s *pb.VolumeState) {
+		s.Lease = v.Lease
+		s.Sequence = 0
+		s.InUse = false
+		v.UsedBytes = s.UsedBytes
+	})
+}
+
+// requestVolumeSave makes the node that has the lease of v take a version.
+func (a *applier) requestVolumeSave(v *pb.Volume, save *pb.VolumeSave) *pb.Fault {
+	next := state.CopyVolume(v)
+	if interval := save.GetIntervalMs(); interval != 0 {
+		if interval < minSaveIntervalMS || interval > maxTimeMS {
+			return withHint(invalidFieldError("interval_ms", "invalid interval of %d ms: must be at least 1s", interval), "use a time such as 5m")
+		}
+		next.SaveIntervalMs = interval
+	}
+	next.SavesRequested++
+	if v.Writer == nil {
+		next.SavesAnswered = next.SavesRequested
 	}
 	a.txn.PutVolume(next)
 	return nil
@@ -143,10 +208,17 @@ func (a *applier) removeOtherVolumeVersion(v *pb.Volume, number uint64) *pb.Faul
 	case state.VolumeVersion(a.txn, v, number) == nil:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the versions, run: llmos volume ls "+name,
 			"volume %s has no version %d", name, number)
-	case number == v.Version || number == v.PreviousVersion:
+	case number == v.Version || number == v.PreviousVersion && !a.hasVolumeHistory():
 		return conflictError("to remove the whole volume, omit the version", "volume %s still needs version %d", name, number)
 	}
+	if !a.hasVolumeHistory() {
+		a.deleteVolumeVersion(v, number)
+		return nil
+	}
+	next := state.CopyVolume(v)
+	next.LastVersion = max(v.LastVersion, number)
 	a.deleteVolumeVersion(v, number)
+	a.settleVolume(next)
 	return nil
 }
 
@@ -155,11 +227,11 @@ func (a *applier) removeVolume(v *pb.Volume) *pb.Fault {
 	if job := a.txn.FirstJobWithVolume(d.Id); job != "" {
 		return conflictError("stop the job first: llmos stop "+job, "volume %s cannot be removed, because job %s uses it", d.Name, job)
 	}
-	if v.Writer != nil {
+	if v.Writer != nil && !a.hasVolumeHistory() {
 		why := state.ExplainVolume(a.txn, v)
 		return conflictError(why.Remedy, "the volume cannot be removed now: %s", why.Reason)
 	}
-	for _, version := range a.txn.ArtifactVersions(taskconventions.VolumeArtifact(d.Id)) {
+	for _, version := range a.volumeVersions(v) {
 		a.deleteVolumeVersion(v, version.Version)
 	}
 	a.txn.DeleteVolume(v)

@@ -75,7 +75,9 @@ func (a *applier) recordInputUse(job *pb.Job) {
 func (a *applier) deleteExpiredVersions(refs []*pb.ArtifactRef) {
 	for _, ref := range refs {
 		v := a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion())
-		if state.IsVersionExpired(v, a.txn.TimeMS()) && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
+		if state.HasLeftVolumeHistory(v, a.txn.TimeMS()) {
+			a.updateVolumeAfterCopyChange(v, false)
+		} else if state.IsVersionExpired(v, a.txn.TimeMS()) && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
 			a.txn.DeleteArtifactVersion(v)
 			a.updateArtifactAfterRemoval(v)
 		}

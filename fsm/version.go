@@ -60,6 +60,9 @@ func (a *applier) setStateVersion(now *pb.ClusterMeta, version uint32) {
 	next := proto.CloneOf(now)
 	next.StateVersion = version
 	a.txn.PutCluster(next)
+	if now.StateVersion < stateversion.VolumeHistory && version >= stateversion.VolumeHistory {
+		a.migrateVolumes()
+	}
 	a.addEvent("cluster.upgraded", "", "", "", "the cluster was upgraded to state version %d", version)
 }
 

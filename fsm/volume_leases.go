@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"strings"
 
@@ -12,7 +13,6 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
-	"llmos/proto/taskconventions"
 )
 
 // This file gives a volume to one task at a time, and records what the task's node has stored. See
@@ -54,6 +54,8 @@ func (a *applier) leaseVolumes(job *pb.Job, g *pb.GangPlacement) *pb.Fault {
 		}
 		next := state.CopyVolume(v)
 		next.NodeId = nodeID
+		next.NeedsRepair = false
+		next.SaveError = ""
 		next.Writer = &pb.VolumeWriter{TaskId: state.TaskID(job.Id, g.Epoch, 0), JobId: job.Id, SinceMs: a.txn.TimeMS()}
 		if v.Writer != nil {
 			next.Writer.Continued = true
@@ -77,6 +79,9 @@ func (a *applier) reportVolume(c *pb.ReportVolume) *pb.Fault {
 	}
 	isFromLostHistory := compat.ClusterGeneration(a.txn.Cluster()).IsEarlierEpoch(report.Lease)
 	v := a.txn.Volume(report.Definition.GetId())
+	if report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_OFFERED && a.hasVolumeHistory() {
+		return a.answerOffer(v, c)
+	}
 	if v == nil && !isFromLostHistory {
 		return nil // a user has removed the volume
 	}
@@ -87,7 +92,7 @@ func (a *applier) reportVolume(c *pb.ReportVolume) *pb.Fault {
 		}
 	}
 	v = state.CopyVolume(v)
-	if report.Lease > v.Lease && !state.IsVolumeConfirmed(a.txn, v) {
+	if a.isLaterThanRestoredLease(v, report.Lease) {
 		if f := a.stopSupersededWriter(v); f != nil {
 			return f
 		}
@@ -96,114 +101,132 @@ func (a *applier) reportVolume(c *pb.ReportVolume) *pb.Fault {
 		v.NodeId = c.NodeId
 		v.Writer = &pb.VolumeWriter{TaskId: report.TaskId, JobId: truncateText(jobID), SinceMs: a.txn.TimeMS(), Continued: true}
 	}
-	if v.Writer == nil || v.Lease != report.Lease || v.NodeId != c.NodeId {
-		return a.keepAbandonedFiles(v, c)
+	hasLease := v.Lease == report.Lease && v.NodeId == c.NodeId
+	var f *pb.Fault
+	switch {
+	case !a.hasVolumeHistory() && hasLease && v.Writer != nil:
+		return a.applyWriterReportV10(v, c)
+	case !a.hasVolumeHistory():
+		return a.keepAbandonedFilesV10(v, c)
+	case a.isOutdatedReport(v, report):
+		return nil
+	case hasLease && v.Writer != nil:
+		f = a.applyWriterReport(v, c)
+	case hasLease && v.NeedsRepair:
+		f = a.applyRepairReport(v, c)
+	default:
+		f = a.keepAbandonedFiles(v, c)
 	}
-	return a.applyWriterReport(v, c)
+	if f == nil {
+		a.settleVolume(v)
+	}
+	return f
 }
 
-// applyWriterReport ends the lease of v if the node has no unstored changes. v must be a mutable copy.
+// isOutdatedReport reports whether the node has since reported newer files of the same lease.
+func (a *applier) isOutdatedReport(v *pb.Volume, report *pb.VolumeReport) bool {
+	current := state.VolumeVersion(a.txn, v, v.Version).GetVolume()
+	return current.GetLease() == report.Lease && report.Sequence > 0 && report.Sequence < current.Sequence
+}
+
+// applyWriterReport records the files of the node that has the lease of v. The lease ends if its task has
+// ended and the node has no unstored changes. v must be a mutable copy.
 func (a *applier) applyWriterReport(v *pb.Volume, c *pb.ReportVolume) *pb.Fault {
 	report := c.Report
 	switch {
 	case report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE:
+		v.SavesAnswered = max(v.SavesAnswered, min(report.SaveRequest, v.SavesRequested))
+		if c.Content != nil {
+			return a.recordNewestFiles(v, c)
+		}
+		v.SaveError = cmp.Or(truncateText(report.Error), v.SaveError)
+		return nil
 	case report.TaskId != v.Writer.TaskId || a.txn.Allocation(report.TaskId) != nil:
 		return conflictError("", "volume %s is still in use by task %s", v.Definition.Name, v.Writer.TaskId)
 	case report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_UNUSED:
-		v.Writer = nil
+		v.NeedsRepair = true // the task may have failed to start because the copies are damaged
 	case c.Content == nil:
 		v.Writer = proto.CloneOf(v.Writer)
 		v.Writer.Error = truncateText(report.Error)
-		v.UsedBytes = max(v.UsedBytes, report.UsedBytes)
+		v.UsedBytes = cmp.Or(report.UsedBytes, v.UsedBytes)
+		return nil
 	default:
-		number := v.Lease
-		if bytes.Equal(state.VolumeVersion(a.txn, v, v.Version).GetManifestSha256(), c.Content.ManifestSha256) {
-			number = v.Version
-		}
-		if f := a.putVolumeVersion(v.Definition, number, c.Content, c.NodeId); f != nil {
+		v.SavesAnswered = v.SavesRequested
+		if f := a.recordNewestFiles(v, c); f != nil {
 			return f
 		}
-		a.makeVersionCurrent(v, number)
-		v.Writer = nil
-		v.UsedBytes = report.UsedBytes
 	}
-	a.txn.PutVolume(v)
+	v.Writer = nil
+	v.SaveError = ""
+	v.SavesAnswered = v.SavesRequested
 	return nil
 }
 
-// keepAbandonedFiles records the files of a lease that has ended as a separate version. A recovery has
-// ended the lease while the node was unreachable.
+// applyRepairReport records the directory that the last node of v has stored again. v must be a mutable copy.
+func (a *applier) applyRepairReport(v *pb.Volume, c *pb.ReportVolume) *pb.Fault {
+	current := state.VolumeVersion(a.txn, v, v.Version)
+	switch {
+	case c.Report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_UNUSED: // the node has no directory
+	case c.Content == nil:
+		v.SaveError = truncateText(c.Report.Error)
+		return nil
+	case len(current.NodeIds) == 0 && !bytes.Equal(current.ManifestSha256, c.Content.ManifestSha256):
+		// No task has changed the directory, so the difference may be damage too.
+		damaged := proto.CloneOf(c)
+		damaged.Report.Unclean = true
+		v.NeedsRepair = false
+		return a.recordNewestFiles(v, damaged)
+	}
+	v.NeedsRepair = false
+	return a.keepAbandonedFiles(v, c)
+}
+
+// keepAbandonedFiles records the files of a lease that has ended. Unless a version has the same files, they
+// become a version that is set aside. v must be a mutable copy.
 func (a *applier) keepAbandonedFiles(v *pb.Volume, c *pb.ReportVolume) *pb.Fault {
 	if c.Content == nil {
 		return nil
 	}
-	for _, known := range a.txn.ArtifactVersions(taskconventions.VolumeArtifact(v.Definition.Id)) {
-		if bytes.Equal(known.ManifestSha256, c.Content.ManifestSha256) {
-			a.addArtifactHolder(known, c.NodeId)
-			return nil
-		}
+	known := a.versionsWithContent(v, c.Content)
+	for _, version := range known {
+		a.addArtifactHolder(version, c.NodeId)
 	}
-	// A later lease of the same history has started with these files.
-	isSuperseded := c.Report.Lease < v.Lease && !state.IsVolumeConfirmed(a.txn, v)
-	if c.Report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_RECORDED && isSuperseded {
+	// The files have left the history, or a later lease of a lost history has started with them.
+	isSuperseded := c.Report.Lease < v.Lease && !state.IsVolumeConfirmed(a.txn, v) ||
+		!compat.ClusterGeneration(a.txn.Cluster()).IsEarlierEpoch(c.Report.Lease)
+	if len(known) > 0 || c.Report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_RECORDED && isSuperseded {
 		return nil
 	}
-	return a.putVolumeVersion(v.Definition, c.Report.Lease, c.Content, c.NodeId)
+	_, f := a.addVolumeVersion(v, c, true)
+	return f
 }
 
-// adoptVolume records a volume that a restored state lacks. If another volume has taken the name, the
-// name gets a part of the ID.
-func (a *applier) adoptVolume(reported *pb.VolumeDefinition) (*pb.Volume, *pb.Fault) {
-	d := proto.CloneOf(reported)
-	if d == nil || !taskconventions.IsVolumeID(d.Id) {
-		return nil, invalidFieldError("report", "the report names no volume")
-	}
-	if a.txn.HasVolumeName(d) {
-		const digits = 8
-		d.Name = d.Name[:min(len(d.Name), taskconventions.MaxVolumeNameLength-digits-1)] + "-" + d.Id[:digits]
-	}
-	if f := a.checkNewVolume(d); f != nil {
-		return nil, f
-	}
-	return &pb.Volume{Definition: d, CreatedMs: a.txn.TimeMS()}, nil
+func (a *applier) versionsWithContent(v *pb.Volume, content *pb.ArtifactVersion) []*pb.ArtifactVersion {
+	return slices.DeleteFunc(a.volumeVersions(v), func(version *pb.ArtifactVersion) bool {
+		return !bytes.Equal(version.ManifestSha256, content.GetManifestSha256())
+	})
 }
 
-// adoptVolumeVersion makes a version that a node has kept through a restore the current version, if the
-// version is newer than the current one and no user has given it up.
-func (a *applier) adoptVolumeVersion(version *pb.ArtifactVersion) *pb.Fault {
-	v := state.CopyVolume(a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact)))
-	number := version.Version
-	if number <= v.Version || state.IsVolumeConfirmed(a.txn, v) {
-		return nil
-	}
-	wasGivenUp := v.NodeId == "" // only a recovery takes a lease from its node
+// answerOffer succeeds if a node can delete a directory without storing it first. v is nil if a user has
+// removed the volume.
+func (a *applier) answerOffer(v *pb.Volume, c *pb.ReportVolume) *pb.Fault {
+	needed := conflictError("", "the files of the volume are still needed")
 	switch {
-	case number > v.Lease, number == v.Lease && !wasGivenUp: // the version shows that the state's lease has ended
-		if f := a.stopSupersededWriter(v); f != nil {
-			return f
-		}
-		if number > v.Lease {
-			v.Lease = number
-			v.NodeId = ""
-		}
-		v.Writer = nil
-	case v.Writer.GetContinued(): // the writer has newer files, so only a recovery can select the version
-	default:
+	case c.Report.Generation != compat.ClusterGeneration(a.txn.Cluster()).Number:
+		return needed
+	case v == nil:
 		return nil
+	case !c.Report.Recorded:
+		return needed
 	}
-	a.makeVersionCurrent(v, number)
-	v.StoredMs = version.CreatedMs
-	a.txn.PutVolume(v)
+	isOtherCopy := func(id string) bool {
+		return id != c.NodeId && a.txn.Node(id).GetState() == pb.NodeState_NODE_STATE_READY
+	}
+	for _, version := range a.versionsWithContent(v, c.Content) {
+		others := slices.DeleteFunc(slices.Clone(version.NodeIds), func(id string) bool { return !isOtherCopy(id) })
+		if len(others) < state.DefaultReplicaCount {
+			return needed
+		}
+	}
 	return nil
-}
-
-// stopSupersededWriter stops a task that has the lease of v only according to a restored state.
-func (a *applier) stopSupersededWriter(v *pb.Volume) *pb.Fault {
-	task := a.txn.Task(v.Writer.GetTaskId())
-	if !state.IsTaskLive(task.GetState()) {
-		return nil
-	}
-	why := newEndCause(pb.EndKind_END_KIND_INFRASTRUCTURE_FAILED,
-		"another task used volume "+v.Definition.Name+" before the cluster was restored")
-	return a.beginEndingAttempt(a.txn.Attempt(task.JobId, task.Epoch), why)
 }

@@ -2,15 +2,21 @@ package fsm
 
 import (
 	"bytes"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
 
 // This file keeps the stored versions of a volume in a hidden artifact. The nodes replicate, verify and
 // hand over those versions like all others.
+
+func (a *applier) hasVolumeHistory() bool { return a.txn.Supports(stateversion.VolumeHistory) }
 
 func (a *applier) isVolumeArtifact(name string) bool {
 	return taskconventions.IsVolumeArtifact(name) && a.txn.Supports(stateversion.Volumes)
@@ -55,45 +61,169 @@ func (a *applier) putVolumeVersion(d *pb.VolumeDefinition, number uint64, conten
 	return nil
 }
 
-// makeVersionCurrent selects the stored version that the next task gets. Of the two earlier versions, the one with
-// more copies stays until the new version is replicated. v must be a mutable copy.
-func (a *applier) makeVersionCurrent(v *pb.Volume, number uint64) {
-	v.StoredMs = a.txn.TimeMS()
-	if number == v.Version {
-		return
-	}
-	kept, dropped := v.Version, v.PreviousVersion
-	if !a.isVolumeVersionReplicated(v, kept) && a.isVolumeVersionReplicated(v, dropped) {
-		kept, dropped = dropped, kept
-	}
-	a.deleteVolumeVersion(v, dropped)
-	v.Version = number
-	v.PreviousVersion = kept
-}
-
-func (a *applier) isVolumeVersionReplicated(v *pb.Volume, number uint64) bool {
-	return len(state.VolumeVersion(a.txn, v, number).GetNodeIds()) >= state.DefaultReplicaCount
-}
-
-// dropPreviousVolumeVersion deletes the previous version of a volume once the current one is replicated.
-// It ignores other artifacts.
-func (a *applier) dropPreviousVolumeVersion(artifact string) {
-	if !a.isVolumeArtifact(artifact) {
-		return
-	}
-	v := a.txn.Volume(taskconventions.VolumeOfArtifact(artifact))
-	if v.GetPreviousVersion() == 0 || !a.isVolumeVersionReplicated(v, v.Version) {
-		return
-	}
-	a.deleteVolumeVersion(v, v.PreviousVersion)
-	next := state.CopyVolume(v)
-	next.PreviousVersion = 0
-	a.txn.PutVolume(next)
-}
-
 func (a *applier) deleteVolumeVersion(v *pb.Volume, number uint64) {
 	if version := state.VolumeVersion(a.txn, v, number); version != nil {
 		a.txn.DeleteArtifactVersion(version)
 		a.updateArtifactAfterRemoval(version)
+	}
+}
+
+func (a *applier) volumeVersions(v *pb.Volume) []*pb.ArtifactVersion {
+	return a.txn.ArtifactVersions(taskconventions.VolumeArtifact(v.Definition.Id))
+}
+
+func (a *applier) volumeLine(v *pb.Volume) []*pb.ArtifactVersion {
+	return state.VolumeLine(v, slices.Values(a.volumeVersions(v)))
+}
+
+func (a *applier) setVolumeState(version *pb.ArtifactVersion, s *pb.VolumeState) {
+	if proto.Equal(version.Volume, s) {
+		return
+	}
+	next := state.CopyArtifactVersion(version)
+	next.Volume = s
+	a.txn.PutArtifactVersion(next)
+}
+
+// changeVolumeState calls change with a copy of the state of a version, unless v has no such version.
+func (a *applier) changeVolumeState(v *pb.Volume, number uint64, change func(*pb.VolumeState)) {
+	if version := state.VolumeVersion(a.txn, v, number); version != nil {
+		s := state.CopyVolumeState(version.Volume)
+		change(s)
+		a.setVolumeState(version, s)
+	}
+}
+
+// addVolumeVersion records the files of a report as a new version. v must be a mutable copy.
+func (a *applier) addVolumeVersion(v *pb.Volume, c *pb.ReportVolume, setAside bool) (number uint64, f *pb.Fault) {
+	if len(a.volumeVersions(v)) >= maxArtifactVersions {
+		return 0, limitError("delete versions with llmos volume rm --version", "volume %s has too many versions", v.Definition.Name)
+	}
+	last := max(v.LastVersion, a.txn.Artifact(taskconventions.VolumeArtifact(v.Definition.Id)).GetMade())
+	number = compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(last)
+	if f := a.putVolumeVersion(v.Definition, number, c.Content, c.NodeId); f != nil {
+		return 0, f
+	}
+	v.LastVersion = number
+	report := c.Report
+	version := state.CopyArtifactVersion(state.VolumeVersion(a.txn, v, number))
+	version.CreatedMs = a.timeOfFiles(report)
+	version.Volume = &pb.VolumeState{
+		Lease:          report.Lease,
+		Sequence:       report.Sequence,
+		InUse:          report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE,
+		Unclean:        report.Unclean,
+		SetAside:       setAside,
+		Deferred:       !setAside, // until settleVolume has seen the version
+		UsedBytes:      report.UsedBytes,
+		AddedBytes:     min(max(report.AddedBytes, 0), report.UsedBytes),
+		RewrittenBytes: max(report.RewrittenBytes, 0),
+	}
+	a.txn.PutArtifactVersion(version)
+	return number, nil
+}
+
+// timeOfFiles returns when a directory had the reported files.
+func (a *applier) timeOfFiles(report *pb.VolumeReport) int64 {
+	return a.txn.TimeMS() - min(max(report.AgeMs, 0), a.txn.TimeMS())
+}
+
+// recordNewestFiles makes the files of a report the current version of v, which must be a mutable copy.
+func (a *applier) recordNewestFiles(v *pb.Volume, c *pb.ReportVolume) *pb.Fault {
+	report := c.Report
+	current := state.VolumeVersion(a.txn, v, v.Version)
+	if bytes.Equal(current.GetManifestSha256(), c.Content.ManifestSha256) && current != nil {
+		a.addArtifactHolder(current, c.NodeId)
+		a.changeVolumeState(v, v.Version, func(s *pb.VolumeState) {
+			s.Lease = report.Lease
+			s.Sequence = report.Sequence
+			s.InUse = report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE
+		})
+	} else {
+		number, f := a.addVolumeVersion(v, c, false)
+		if f != nil {
+			return f
+		}
+		if report.Unclean {
+			a.keepLastCleanVersion(v)
+		}
+		a.makeVersionCurrent(v, number)
+	}
+	a.changeVolumeState(v, v.Version, func(s *pb.VolumeState) { s.SaveRequest = v.SavesAnswered })
+	v.StoredMs = a.timeOfFiles(report)
+	v.UsedBytes = report.UsedBytes
+	v.SaveError = ""
+	return nil
+}
+
+// keepLastCleanVersion gives users time to notice the damage of a crash. The next task would otherwise make
+// the damaged files a clean version, which replaces the intact one.
+func (a *applier) keepLastCleanVersion(v *pb.Volume) {
+	line := a.volumeLine(v)
+	isClean := func(version *pb.ArtifactVersion) bool { return !version.Volume.Unclean && len(version.NodeIds) > 0 }
+	if i := slices.IndexFunc(line, isClean); i >= 0 {
+		a.changeVolumeState(v, line[i].Version, func(s *pb.VolumeState) { s.CrashedMs = a.txn.TimeMS() })
+	}
+}
+
+// makeVersionCurrent selects the version that the next task gets. v must be a mutable copy.
+func (a *applier) makeVersionCurrent(v *pb.Volume, number uint64) {
+	a.changeVolumeState(v, v.Version, func(s *pb.VolumeState) { s.ReplacedMs = a.txn.TimeMS() })
+	a.changeVolumeState(v, number, func(s *pb.VolumeState) {
+		s.ReplacedMs = 0
+		s.SetAside = false
+	})
+	v.Version = number
+}
+
+// settleVolume applies the rules of the history to the versions of v, and stores v, which must be a mutable
+// copy. No other function deletes a version unless a user has named it.
+func (a *applier) settleVolume(v *pb.Volume) {
+	line := a.volumeLine(v)
+	copies := min(state.DefaultReplicaCount, max(a.txn.NodeCount(), 1))
+	isConfirmed := state.IsVolumeConfirmed(a.txn, v) // otherwise nodes may still report versions and copies
+	for i, s := range state.PlanVolumeHistory(v, line, copies, a.txn.TimeMS()) {
+		switch {
+		case s == nil && isConfirmed:
+			a.deleteVolumeVersion(v, line[i].Version)
+		case s == nil:
+			a.changeVolumeState(v, line[i].Version, func(s *pb.VolumeState) { s.Deferred = false })
+		default:
+			a.setVolumeState(line[i], s)
+		}
+	}
+	line = a.volumeLine(v)
+	v.PreviousVersion = 0
+	if i := state.ProtectedPosition(line); i < len(line) && line[i].Version != v.Version {
+		v.PreviousVersion = line[i].Version
+	}
+	v.NeedsRepair = v.NeedsRepair && a.canDirectoryRepair(v)
+	if v.Writer == nil && !v.NeedsRepair {
+		v.SaveError = ""
+	}
+	if !proto.Equal(v, a.txn.Volume(v.Definition.Id)) {
+		a.txn.PutVolume(v)
+	}
+}
+
+// canDirectoryRepair reports whether the current version lacks copies, and the directory of its last node
+// would be another one.
+func (a *applier) canDirectoryRepair(v *pb.Volume) bool {
+	holders := state.VolumeVersion(a.txn, v, v.Version).GetNodeIds()
+	lacksCopies := v.Version != 0 && len(holders) < state.DefaultReplicaCount
+	return lacksCopies && v.Writer == nil && v.NodeId != "" && !slices.Contains(holders, v.NodeId)
+}
+
+// updateVolumeAfterCopyChange reacts to a new or lost copy of a version. It ignores other artifacts.
+func (a *applier) updateVolumeAfterCopyChange(version *pb.ArtifactVersion, isLost bool) {
+	v := a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact))
+	switch {
+	case v == nil:
+	case a.hasVolumeHistory():
+		v = state.CopyVolume(v)
+		v.NeedsRepair = v.NeedsRepair || isLost && version.Version == v.Version
+		a.settleVolume(v)
+	case !isLost:
+		a.dropPreviousVolumeVersion(version.Artifact)
 	}
 }

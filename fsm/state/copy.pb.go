@@ -98,6 +98,7 @@ func CopyArtifactVersion(m *pb.ArtifactVersion) *pb.ArtifactVersion {
 		BuildInputs:    m.BuildInputs,
 		ArrayPart:      m.ArrayPart,
 		SitePart:       m.SitePart,
+		Volume:         m.Volume,
 	}
 }
 
@@ -715,5 +716,35 @@ func CopyVolume(m *pb.Volume) *pb.Volume {
 		NodeId:          m.NodeId,
 		Generation:      m.Generation,
 		Workspace:       m.Workspace,
+		LastVersion:     m.LastVersion,
+		SaveIntervalMs:  m.SaveIntervalMs,
+		SavesRequested:  m.SavesRequested,
+		SavesAnswered:   m.SavesAnswered,
+		SaveError:       m.SaveError,
+		NeedsRepair:     m.NeedsRepair,
+	}
+}
+
+// CopyVolumeState returns a shallow copy of m, or an empty record if m is nil.
+// Lists, maps and nested messages are shared, and must be replaced rather than modified.
+func CopyVolumeState(m *pb.VolumeState) *pb.VolumeState {
+	if m == nil {
+		return &pb.VolumeState{}
+	}
+	return &pb.VolumeState{
+		Lease:          m.Lease,
+		Sequence:       m.Sequence,
+		InUse:          m.InUse,
+		Unclean:        m.Unclean,
+		SetAside:       m.SetAside,
+		HadCopies:      m.HadCopies,
+		Deferred:       m.Deferred,
+		UsedBytes:      m.UsedBytes,
+		AddedBytes:     m.AddedBytes,
+		RewrittenBytes: m.RewrittenBytes,
+		ReplacedMs:     m.ReplacedMs,
+		CrashedMs:      m.CrashedMs,
+		ExpiresMs:      m.ExpiresMs,
+		SaveRequest:    m.SaveRequest,
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/fsm/btree"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -31,6 +32,16 @@ func (s *State) VolumesAfter(after string) iter.Seq[*pb.Volume] {
 
 // Volumes iterates over all volumes. The transaction must not be written to during the iteration.
 func (t *Txn) Volumes() iter.Seq[*pb.Volume] { return t.volumes.recordsWithPrefix(nil) }
+
+// VolumeVersions iterates over the stored versions of v, in the order of their numbers.
+func (s *State) VolumeVersions(v *pb.Volume) iter.Seq[*pb.ArtifactVersion] {
+	return s.ArtifactVersions(taskconventions.VolumeArtifact(v.Definition.Id))
+}
+
+// VolumeVersions is like State.VolumeVersions.
+func (t *Txn) VolumeVersions(v *pb.Volume) iter.Seq[*pb.ArtifactVersion] {
+	return slices.Values(t.ArtifactVersions(taskconventions.VolumeArtifact(v.Definition.Id)))
+}
 
 // VolumeCount returns the number of volumes.
 func (t *Txn) VolumeCount() int { return t.volumes.Len() }
@@ -71,10 +82,10 @@ func volumeNameKey(d *pb.VolumeDefinition) []byte {
 	return nulTerminatedKey(d.GetName(), d.GetQueue())
 }
 
-// HasVolumeName reports whether a volume already has the name that d defines.
-func (t *Txn) HasVolumeName(d *pb.VolumeDefinition) bool {
-	_, isTaken := t.volumeNames.Get(volumeNameKey(d))
-	return isTaken
+// VolumeWithName returns the volume that already has the name that d defines, or nil.
+func (t *Txn) VolumeWithName(d *pb.VolumeDefinition) *pb.Volume {
+	id, _ := t.volumeNames.Get(volumeNameKey(d))
+	return t.Volume(id)
 }
 
 // FindVolume returns the volume that a name means for a user's jobs in a queue, or nil. The nearest
@@ -192,6 +203,7 @@ func checkVolumes(c *invariantChecker) {
 			}
 		}
 	}
+	checkVolumeStates(c)
 	for j := range c.s.UnfinishedJobs() {
 		task := c.s.Task(TaskID(j.Id, j.Epoch, 0))
 		for _, m := range VolumeMounts(j.Spec) {
@@ -202,6 +214,19 @@ func checkVolumes(c *invariantChecker) {
 			case !IsTaskLive(task.GetState()) || task.Desired != pb.TaskDesired_TASK_DESIRED_RUN:
 			case v.Writer.GetTaskId() != task.Id || v.NodeId != task.NodeId:
 				c.fail("task %s mounts the volume %s, whose writer is %q", task.Id, m.Name, v.Writer.GetTaskId())
+			}
+		}
+	}
+}
+
+func checkVolumeStates(c *invariantChecker) {
+	if !c.s.Supports(stateversion.VolumeHistory) {
+		return
+	}
+	for v := range c.s.VolumesAfter("") {
+		for version := range c.s.ArtifactVersions(taskconventions.VolumeArtifact(v.Definition.Id)) {
+			if version.Volume == nil || version.Version == v.Version && version.Volume.SetAside {
+				c.fail("version %d of volume %s has no state, or is current and set aside", version.Version, v.Definition.Name)
 			}
 		}
 	}

@@ -3,8 +3,10 @@ package state
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -22,6 +24,8 @@ type VolumeReader interface {
 	Job(id string) *pb.Job
 	Task(id string) *pb.Task
 	ArtifactVersion(name string, version uint64) *pb.ArtifactVersion
+	VolumeVersions(v *pb.Volume) iter.Seq[*pb.ArtifactVersion]
+	Supports(version uint32) bool
 }
 
 // IsVolumeConfirmed reports whether v is known to be current. A restored state can lack later leases.
@@ -39,6 +43,11 @@ func isVersionReachable(r VolumeReader, v *pb.Volume, number uint64) bool {
 	return number == 0 || slices.ContainsFunc(VolumeVersion(r, v, number).GetNodeIds(), isReady)
 }
 
+// isRepairing reports whether only the directory of v has its newest files, and the node is storing them again.
+func isRepairing(r VolumeReader, v *pb.Volume) bool {
+	return v.NeedsRepair && v.SaveError == "" && isNodeReady(r.Node(v.NodeId)) && !isVersionReachable(r, v, v.Version)
+}
+
 // StatusOfVolume returns the status of v.
 func StatusOfVolume(r VolumeReader, v *pb.Volume) pb.VolumeStatus {
 	isNodeUp := isNodeReady(r.Node(v.NodeId))
@@ -47,12 +56,16 @@ func StatusOfVolume(r VolumeReader, v *pb.Volume) pb.VolumeStatus {
 		return pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED
 	case v.Writer != nil && !isNodeUp:
 		return pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE
+	case isRepairing(r, v):
+		return pb.VolumeStatus_VOLUME_STATUS_STORING
 	case v.Writer == nil && !isVersionReachable(r, v, v.Version): // the last node may never have got the files
 		return pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE
 	case v.Writer != nil && r.Allocation(v.Writer.TaskId) != nil:
 		return pb.VolumeStatus_VOLUME_STATUS_IN_USE
 	case v.Writer != nil && v.Writer.Error == "":
 		return pb.VolumeStatus_VOLUME_STATUS_STORING
+	case v.Writer != nil && r.Supports(stateversion.VolumeHistory):
+		return pb.VolumeStatus_VOLUME_STATUS_UNSTORED
 	case v.UsedBytes > v.Definition.LimitBytes:
 		return pb.VolumeStatus_VOLUME_STATUS_FULL
 	case v.Writer != nil:
@@ -69,6 +82,8 @@ func VolumeAvailability(r VolumeReader, v *pb.Volume) (isAvailable bool, onlyNod
 		return true, v.NodeId
 	case pb.VolumeStatus_VOLUME_STATUS_IDLE:
 		return true, ""
+	case pb.VolumeStatus_VOLUME_STATUS_FULL: // the task can delete files
+		return r.Supports(stateversion.VolumeHistory), ""
 	}
 	return false, ""
 }
@@ -87,6 +102,10 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 		return explain("wait until all nodes have reconnected, and then run: "+command("recover"),
 			"may have newer files on a node, because the cluster was restored")
 	case pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE:
+		if v.Writer == nil && v.SaveError != "" {
+			return explain("fix the cause, and the node retries; "+fallBack,
+				"has no intact stored copy, and node %s cannot store its directory again: %s", node, v.SaveError)
+		}
 		if last := r.Node(v.NodeId); last == nil || isNodeReady(last) {
 			return explain(fallBack, "has its newest files only on nodes that are unreachable or were removed")
 		}
@@ -98,15 +117,29 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 		return explain("wait until that job has finished, or stop it: llmos stop "+v.Writer.JobId,
 			"is in use by job %s on node %s", v.Writer.JobId, node)
 	case pb.VolumeStatus_VOLUME_STATUS_STORING:
+		if v.Writer == nil {
+			return explain("no action is needed", "is being repaired from its directory on node %s", node)
+		}
 		return explain("no action is needed", "is being stored by node %s after job %s", node, v.Writer.JobId)
 	case pb.VolumeStatus_VOLUME_STATUS_FULL:
-		return explain("to raise the limit, run: "+command("resize")+" SIZE",
+		return explain("delete files in a job, or raise the limit: "+command("resize")+" SIZE",
 			"uses %s and exceeds its size limit of %s", humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes))
 	case pb.VolumeStatus_VOLUME_STATUS_UNSTORED:
 		return explain("fix the cause, and the node retries; "+fallBack,
 			"has changes that node %s cannot store: %s", node, v.Writer.Error)
 	}
 	return nil
+}
+
+// ExplainFailedSave describes why the running task of v has no recent version, or returns nil.
+func ExplainFailedSave(v *pb.Volume) *pb.Explanation {
+	if v.GetWriter() == nil || v.SaveError == "" {
+		return nil
+	}
+	return &pb.Explanation{
+		Reason: fmt.Sprintf("volume %s has changes that cannot be stored while job %s runs: %s", v.Definition.Name, v.Writer.JobId, v.SaveError),
+		Remedy: "llmos keeps the last version and keeps trying; to try now, run: llmos volume save " + v.Definition.Name,
+	}
 }
 
 // PlanVolumeRecovery returns what a recovery of v would do now. A version of 0 selects the newest reachable
@@ -121,6 +154,9 @@ func PlanVolumeRecovery(r VolumeReader, v *pb.Volume, version uint64) (*pb.Volum
 	switch {
 	case isComplete && keepsVersion && !IsVolumeConfirmed(r, v):
 		return plan, nil
+	case isRepairing(r, v) && keepsVersion:
+		return nil, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "to see its status, run: llmos volume ls "+name,
+			"volume %s needs no recovery, because its node is repairing it", name)
 	case hasWorkingWriter:
 		return nil, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "wait until the job has finished and the volume is stored",
 			"volume %s is in use by job %s", name, v.Writer.JobId)
@@ -135,15 +171,26 @@ func PlanVolumeRecovery(r VolumeReader, v *pb.Volume, version uint64) (*pb.Volum
 			"no reachable node has version %d of volume %s", version, name)
 	case version != 0:
 		plan.Version = version
-	case isVersionReachable(r, v, v.Version):
-	case isVersionReachable(r, v, v.PreviousVersion):
-		plan.Version = v.PreviousVersion
 	default:
-		plan.Version = 0
+		plan.Version = newestReachableVersion(r, v)
 	}
 	if plan.Version != v.Version {
 		plan.StoredMs = VolumeVersion(r, v, plan.Version).GetCreatedMs()
 	}
 	plan.DiscardsChanges = true
 	return plan, nil
+}
+
+// newestReachableVersion returns 0 if no version is reachable. It ignores the versions that are set aside.
+func newestReachableVersion(r VolumeReader, v *pb.Volume) uint64 {
+	candidates := []uint64{v.Version}
+	for _, version := range VolumeLine(v, r.VolumeVersions(v)) {
+		candidates = append(candidates, version.Version)
+	}
+	for _, number := range append(candidates, v.PreviousVersion) {
+		if isVersionReachable(r, v, number) {
+			return number
+		}
+	}
+	return 0
 }

@@ -66,6 +66,7 @@ var retryPolicies = map[string]retryPolicy{
 	"/llmos.v1.ClusterService/CreateVolume":       {write: true},
 	"/llmos.v1.ClusterService/ListVolumes":        {idempotent: true},
 	"/llmos.v1.ClusterService/ResizeVolume":       {write: true, idempotent: true},
+	"/llmos.v1.ClusterService/SaveVolume":         {write: true, idempotent: true},
 	"/llmos.v1.ClusterService/RecoverVolume":      {write: true},
 	"/llmos.v1.ClusterService/RemoveVolume":       {write: true},
 	"/llmos.v1.ClusterService/GetForecast":        {idempotent: true},

@@ -1,6 +1,7 @@
 package taskconventions
 
 import (
+	"cmp"
 	"strings"
 )
 
@@ -22,9 +23,15 @@ const (
 	// VolumeInstalledFile exists in that content once the volume has a complete copy of a job's code and
 	// environment.
 	VolumeInstalledFile = "installed"
+	// VolumeWorkspaceFile exists in that content if the volume is a workspace. It has the encoded JobSpec.
+	VolumeWorkspaceFile = "workspace"
 
-	volumeArtifactPrefix = "_volume."
+	volumeArtifactPrefix        = "_volume."
+	defaultVolumeSaveIntervalMS = 5 * 60 * 1000
 )
+
+// VolumeSaveIntervalMS returns the time between the versions of a volume in use, given the volume's setting.
+func VolumeSaveIntervalMS(setting int64) int64 { return cmp.Or(setting, defaultVolumeSaveIntervalMS) }
 
 // IsValidVolumeName reports whether name consists of lowercase letters, digits and inner hyphens. Such a
 // name is also valid for a job and a host, and maps to its own environment variable.

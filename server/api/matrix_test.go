@@ -37,7 +37,7 @@ var requiredRights = map[string][2]string{
 	"StopJob":  {"operator", "own"}, "UpdateJobs": {"operator", "own"}, "GiveJob": {"operator", "own"}, "ScaleService": {"operator", "own"}, "Exec": {"operator", "own"}, "SignalJob": {"operator", "own"}, "Forward": {"operator", "own"},
 	"ReadContent": {"member", "queue"}, "InspectWorkdir": {"member", "queue"}, "ResolveInput": {"member", "queue"}, "CollectFiles": {"operator", "own"},
 	"PreparePush": {"member", "queue"}, "PublishArtifact": {"member", "queue"}, "ChangeArtifact": {"member", "queue"}, "RemoveArtifact": {"member", "queue"},
-	"CreateVolume": {"member", "queue"}, "ListVolumes": {"viewer", "anywhere"},
+	"CreateVolume": {"member", "queue"}, "ListVolumes": {"viewer", "anywhere"}, "SaveVolume": {"member", "queue"},
 	"ResizeVolume": {"operator", "own"}, "RecoverVolume": {"operator", "own"}, "RemoveVolume": {"operator", "own"},
 	"SendContent": {"member", "anywhere"}, "FetchContent": {"member", "anywhere"},
 	"SetQueues": {"operator", "queue"}, "CreateAccessKey": {"member", "queue"}, "RemoveAccessKey": {"operator", "own"},
@@ -95,6 +95,7 @@ func requestsForJob(queue, job, caller string) map[string]proto.Message {
 		// Each job has a volume of the same name and owner.
 		"CreateVolume":  &pb.CreateVolumeRequest{Name: "new", Queue: queue},
 		"ResizeVolume":  &pb.ResizeVolumeRequest{Name: job, Queue: queue, LimitBytes: 1 << 30},
+		"SaveVolume":    &pb.SaveVolumeRequest{Name: job, Queue: queue},
 		"RecoverVolume": &pb.RecoverVolumeRequest{Name: job, Queue: queue},
 		"RemoveVolume":  &pb.RemoveVolumeRequest{Name: job, Queue: queue, Version: 9},
 

@@ -68,6 +68,7 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.ClusterService/CreateVolume":       {roles: userRoles, action: access.UseData, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/ListVolumes":        {roles: userRoles, action: access.ViewArtifacts, needsLeader: alwaysNeedsLeader},
 	"/llmos.v1.ClusterService/ResizeVolume":       {roles: userRoles, action: access.UseData, needsLeader: alwaysNeedsLeader, write: true},
+	"/llmos.v1.ClusterService/SaveVolume":         {roles: userRoles, action: access.UseData, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/RecoverVolume":      {roles: userRoles, action: access.UseData, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/RemoveVolume":       {roles: userRoles, action: access.UseData, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.ClusterService/GetForecast":        {roles: userRoles, action: access.ViewJobs, needsLeader: alwaysNeedsLeader},

@@ -51,18 +51,19 @@ var managingMethods = map[string]bool{
 	pb.ClusterService_Forward_FullMethodName:    true,
 }
 
-// keyMethods are the methods that every task may call, so that llmos batch works in any job. Without
-// the submit permission, the task has rights only in its job's queue. Everybody who can run commands
-// in the task is a member of that queue.
-var keyMethods = map[string]bool{
+// everyTaskMethods are the methods that every task may call, so that llmos batch and llmos volume save work in
+// any job. Without the submit permission, the task has rights only in its job's queue. Everybody who can run
+// commands in the task is a member of that queue.
+var everyTaskMethods = map[string]bool{
 	pb.ClusterService_CreateAccessKey_FullMethodName: true,
 	pb.ClusterService_RemoveAccessKey_FullMethodName: true,
+	pb.ClusterService_SaveVolume_FullMethodName:      true, // only for the task's volumes; see findTaskVolume
 }
 
 // checkTaskCanCall returns an error if no task may call method. principalForTask checks the
 // permissions of the calling task.
 func checkTaskCanCall(method string) error {
-	if taskCallableMethods[method] || managingMethods[method] || keyMethods[method] {
+	if taskCallableMethods[method] || managingMethods[method] || everyTaskMethods[method] {
 		return nil
 	}
 	return taskMethodDeniedError(method)
@@ -90,7 +91,7 @@ func principalForTask(by *auth.Principal, st *state.State, task, method string) 
 		return nil, &fault.Error{Fault: &pb.Fault{Kind: pb.ErrorKind_ERROR_KIND_DENIED, Message: fault.From(err).Fault.Message}}
 	}
 	if err := a.checkSubmitPermission(); err != nil {
-		if keyMethods[method] {
+		if everyTaskMethods[method] {
 			return by.ForTaskInOwnQueue(a.job, task)
 		}
 		return nil, err

@@ -92,7 +92,13 @@ func newVolumeView(st *state.State, users *access.Table, v *pb.Volume) *pb.Volum
 		OwnerName: users.UserName(v.Definition.Owner),
 	}
 	view.Volume.Workspace = nil
+	protected, protectedMS := state.ProtectedVolumeVersion(st, v)
+	view.ProtectedVersion = protected.GetVersion()
+	view.ProtectedMs = protectedMS
 	why := state.ExplainVolume(st, v)
+	if view.Status == pb.VolumeStatus_VOLUME_STATUS_IN_USE {
+		why = cmp.Or(state.ExplainFailedSave(v), why)
+	}
 	view.Reason = why.GetReason()
 	view.Remedy = why.GetRemedy()
 	return view
@@ -162,7 +168,7 @@ func (s *clusterService) RecoverVolume(ctx context.Context, req *pb.RecoverVolum
 	return resp, nil
 }
 
-// RemoveVolume deletes a volume, or a version that a recovery has set aside.
+// RemoveVolume deletes a volume, or a version other than the current one.
 func (s *clusterService) RemoveVolume(ctx context.Context, req *pb.RemoveVolumeRequest) (*pb.RemoveVolumeResponse, error) {
 	_, v, err := s.findManagedVolume(ctx, req.GetName(), req.GetQueue())
 	if err != nil {
@@ -222,7 +228,7 @@ func findReadableVolumeVersion(ctx context.Context, st *state.State, req *pb.Rea
 	version := state.VolumeVersion(st, v, req.Artifact.Version)
 	if version == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "volume %s has no version %d", d.Name, req.Artifact.Version).
-			Hint("a newer version may have replaced it; to list the versions, run: llmos volume ls %s", d.Name)
+			Hint("the version may have left the history; to list the versions, run: llmos volume ls %s", d.Name)
 	}
 	unreachable := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of volume %s", version.Version,
 		d.Name).

@@ -44,7 +44,8 @@ func filterByVersion(commands []*pb.Command, version uint32) ([]*pb.Command, err
 // cluster's state version.
 func isAgentReport(c *pb.Command) bool {
 	switch c.GetOp().(type) {
-	case *pb.Command_RegisterNode, *pb.Command_ReportTasks, *pb.Command_RegisterCheckpoint, *pb.Command_LoseCheckpoint:
+	case *pb.Command_RegisterNode, *pb.Command_ReportTasks, *pb.Command_RegisterCheckpoint, *pb.Command_LoseCheckpoint,
+		*pb.Command_HoldArtifact, *pb.Command_ReportVolume:
 		return true
 	}
 	return false

@@ -31,9 +31,9 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 	case j.State == pb.JobState_JOB_STATE_RUNNING:
 		x := cmp.Or(c.explainFailingFetch(j), c.explainStartBarrier(j), c.liveness.Explain(c.st, j, c.now), c.explainFailingService(j))
 		if e := c.view.jobs[j.Id]; x == nil && e != nil {
-			return e.hang.Explain(j)
+			x = e.hang.Explain(j)
 		}
-		return x
+		return cmp.Or(x, c.explainFailedSave(j))
 	case j.State != pb.JobState_JOB_STATE_PENDING:
 		return nil
 	case len(j.BlockedBy) == 0 && state.IsJobHeld(c.st, j):

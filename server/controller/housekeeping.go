@@ -159,7 +159,8 @@ const maxExpiredVersionsPerCollect = 128
 func (c *Controller) findExpiredVersions() (refs []*pb.ArtifactRef) {
 	now := c.wallClockMS()
 	for v := range c.st.ArtifactVersions("") {
-		if !state.IsVersionExpired(v, now) || v.Pin != nil || c.st.IsVersionInUse(v) || c.st.IsVersionOfUnfinishedJob(v) ||
+		isExpired := state.IsVersionExpired(v, now) || c.hasLeftVolumeHistory(v, now)
+		if !isExpired || v.Pin != nil || c.st.IsVersionInUse(v) || c.st.IsVersionOfUnfinishedJob(v) ||
 			state.IsFromBestRun(c.st, v) ||
 			slices.ContainsFunc(c.st.Artifact(v.Artifact).GetTags(), func(t *pb.ArtifactTag) bool { return t.Version == v.Version }) {
 			continue

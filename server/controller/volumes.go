@@ -40,7 +40,7 @@ func (c *Controller) keepsPlaceInVolumeLines(j *pb.Job) bool {
 	return len(mounts) > 1 && !slices.ContainsFunc(mounts, func(m *pb.VolumeMount) bool {
 		v := c.st.Volume(m.Id)
 		switch state.StatusOfVolume(c.st, v) {
-		case pb.VolumeStatus_VOLUME_STATUS_IDLE, pb.VolumeStatus_VOLUME_STATUS_STORING:
+		case pb.VolumeStatus_VOLUME_STATUS_IDLE, pb.VolumeStatus_VOLUME_STATUS_STORING, pb.VolumeStatus_VOLUME_STATUS_FULL:
 			return false
 		case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
 			writer := c.st.Job(v.Writer.JobId)
@@ -205,6 +205,9 @@ func (c *Controller) assignedVolumes(t *pb.Task, role *pb.RoleSpec) (all []*pb.A
 		assigned.Lease = v.Lease
 		assigned.Continued = v.Writer.Continued
 		assigned.Proof = c.prover.VolumeProof(v.Definition, v.Lease, t.NodeId)
+		if m.Project != "" {
+			assigned.Workspace = v.Workspace
+		}
 		if v.Version != 0 {
 			assigned.Content = c.planner.VersionHolding(&pb.ArtifactRef{Name: taskconventions.VolumeArtifact(m.Id), Version: v.Version},
 				t.NodeId)
@@ -220,18 +223,54 @@ func (c *Controller) sendVolumeOrders(s *session) {
 	}
 	var orders []*pb.VolumeOrder
 	for v := range c.st.NodeVolumes(s.node) {
-		order := &pb.VolumeOrder{Definition: v.Definition, Lease: v.Lease}
-		if w := v.Writer; w != nil && c.st.Allocation(w.TaskId) == nil {
-			task := c.st.Task(w.TaskId)
-			order.EndedTaskId = w.TaskId
-			order.MayHaveChanges = w.Continued || task == nil || task.StartedMs > 0
-		}
-		orders = append(orders, order)
+		orders = append(orders, c.buildVolumeOrder(v))
 	}
+	version := c.st.Cluster().GetStateVersion()
 	isSame := func(a, b *pb.VolumeOrder) bool { return proto.Equal(a, b) }
-	if s.volumeOrders != nil && slices.EqualFunc(orders, s.volumeOrders.Orders, isSame) {
+	if s.volumeOrders.GetStateVersion() == version && slices.EqualFunc(orders, s.volumeOrders.Orders, isSame) {
 		return
 	}
-	s.volumeOrders = &pb.VolumeOrders{Index: c.st.Index(), Generation: compat.ClusterGeneration(c.st.Cluster()).Number, Orders: orders}
+	generation := compat.ClusterGeneration(c.st.Cluster()).Number
+	s.volumeOrders = &pb.VolumeOrders{Index: c.st.Index(), Generation: generation, StateVersion: version, Orders: orders}
 	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Volumes{Volumes: s.volumeOrders}})
+}
+
+func (c *Controller) buildVolumeOrder(v *pb.Volume) *pb.VolumeOrder {
+	order := &pb.VolumeOrder{Definition: v.Definition, Lease: v.Lease, NeedsRepair: v.NeedsRepair}
+	w := v.Writer
+	switch {
+	case w == nil:
+	case c.st.Allocation(w.TaskId) == nil:
+		task := c.st.Task(w.TaskId)
+		order.EndedTaskId = w.TaskId
+		order.MayHaveChanges = w.Continued || task == nil || task.StartedMs > 0
+	case c.st.Supports(stateversion.VolumeHistory):
+		order.SaveIntervalMs = taskconventions.VolumeSaveIntervalMS(v.SaveIntervalMs)
+		order.HasSaveError = v.SaveError != ""
+		if v.SavesRequested > v.SavesAnswered {
+			order.SaveRequest = v.SavesRequested
+		}
+		if current := state.VolumeVersion(c.st, v, v.Version); slices.Contains(current.GetNodeIds(), v.NodeId) {
+			order.ManifestSha256 = current.ManifestSha256
+		}
+	}
+	return order
+}
+
+// explainFailedSave returns why a volume of the running job j has no recent version, or nil.
+func (c *Controller) explainFailedSave(j *pb.Job) *pb.Explanation {
+	for _, m := range state.VolumeMounts(j.Spec) {
+		if x := state.ExplainFailedSave(c.st.Volume(m.Id)); x != nil {
+			return x
+		}
+	}
+	return nil
+}
+
+// hasLeftVolumeHistory reports whether the state machine would now delete a version of a volume.
+func (c *Controller) hasLeftVolumeHistory(version *pb.ArtifactVersion, nowMS int64) bool {
+	if !state.HasLeftVolumeHistory(version, nowMS) {
+		return false
+	}
+	return state.IsVolumeConfirmed(c.st, c.st.Volume(taskconventions.VolumeOfArtifact(version.Artifact)))
 }

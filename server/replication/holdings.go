@@ -68,6 +68,7 @@ func (c *nodeCopy) equal(other *nodeCopy) bool {
 	}
 	a, b := c.version, other.version
 	isSameOrigin := a.User == b.User && a.Source == b.Source && a.CreatedMs == b.CreatedMs
+	isSameOrigin = isSameOrigin && (a == b || proto.Equal(adoptableState(a.Volume), adoptableState(b.Volume)))
 	return isSameOrigin && a.Copies == b.Copies && bytes.Equal(a.ManifestSha256, b.ManifestSha256)
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
@@ -47,11 +48,17 @@ func (p *Prover) TaskProof(jobID string, epoch uint64, rank int32, nodeID string
 func (p *Prover) VolumeProof(d *pb.VolumeDefinition, lease uint64, nodeID string) []byte {
 	p.message = fmt.Appendf(p.message[:0], "volume %q %q %q %q %t %d %d %q",
 		d.GetId(), d.GetName(), d.GetQueue(), d.GetOwner(), d.GetPersonal(), d.GetLimitBytes(), lease, nodeID)
+	if d.GetCreatedMs() != 0 {
+		p.message = fmt.Appendf(p.message, " %d", d.CreatedMs)
+	}
 	return p.sum()
 }
 
 // hadLease reports whether the state or a proof shows that a node has or had the lease in a report.
 func (p *Prover) hadLease(st *state.State, nodeID string, r *pb.CheckpointReport) bool {
+	if r.Volume.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_OFFERED { // an offer changes nothing
+		return st.Supports(stateversion.VolumeHistory)
+	}
 	d, lease := r.Volume.Definition, r.Volume.Lease
 	v := st.Volume(d.GetId())
 	return v.GetNodeId() == nodeID && v.Lease == lease || hmac.Equal(r.Checkpoint.Proof, p.VolumeProof(d, lease, nodeID))
@@ -76,7 +83,9 @@ func (p *Prover) contentProof(k *pb.Checkpoint) []byte {
 func (p *Prover) CheckProofs(st *state.State, nodeID string, reports []*pb.CheckpointReport) (accepted []*pb.CheckpointReport, unproven []*pb.Checkpoint) {
 	for _, r := range reports {
 		k := r.Checkpoint
-		if r.Volume != nil && !p.hadLease(st, nodeID, r) || !r.Lost && wouldAdopt(st, nodeID, k) && !p.isProven(nodeID, k) {
+		// A backup with an earlier state version cannot order the versions of a volume until it is upgraded.
+		isTooNew := k.Provenance.GetVolume() != nil && !st.Supports(stateversion.VolumeHistory)
+		if r.Volume != nil && !p.hadLease(st, nodeID, r) || !r.Lost && wouldAdopt(st, nodeID, k) && (isTooNew || !p.isProven(nodeID, k)) {
 			unproven = append(unproven, k)
 			continue
 		}

@@ -60,7 +60,7 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 	plan := &versionPlan{holders: v.NodeIds, usesAllNodes: slices.ContainsFunc(v.NodeIds, isExcluded)}
 	targets := replicaTargets{ids: p.nodes.targetsFor(class).ids, node: p.nodes.record, usedAll: &plan.usesAllNodes}
 	hasEnough := targets.hasEnoughReplicas(v.NodeIds, wanted)
-	if !hasEnough && p.HasSource(v) {
+	if !hasEnough && p.HasSource(v) && !v.Volume.GetDeferred() {
 		ref := versionRef(v)
 		search := targets.preferNodes(p.preferredHolders(v), targets.searchFrom(peerSeed(v)))
 		if id := targets.pickNewHolder(v.NodeIds, wanted, p.stalls.stalledNodes(ref.Key), search); id != "" {

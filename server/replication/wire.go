@@ -7,6 +7,7 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
+	"llmos/proto/taskconventions"
 )
 
 // This file converts content to the messages of the agent protocol.
@@ -99,8 +100,29 @@ func (p *Planner) versionWithProvenance(v *pb.ArtifactVersion, artifact *pb.Arti
 			Source:     v.Source,
 			Copies:     v.Copies,
 		}
+		if v.Volume != nil {
+			volume := p.st.Volume(taskconventions.VolumeOfArtifact(v.Artifact))
+			content.Provenance.Volume = &pb.VolumeProvenance{Definition: volume.GetDefinition(), State: adoptableState(v.Volume)}
+		}
 	}
 	return content
+}
+
+// adoptableState returns the fields of s that a restored cluster needs. s may be nil.
+func adoptableState(s *pb.VolumeState) *pb.VolumeState {
+	if s == nil {
+		return nil
+	}
+	return &pb.VolumeState{
+		Lease:      s.Lease,
+		Sequence:   s.Sequence,
+		InUse:      s.InUse,
+		Unclean:    s.Unclean,
+		SetAside:   s.SetAside,
+		UsedBytes:  s.UsedBytes,
+		AddedBytes: s.AddedBytes,
+		CrashedMs:  s.CrashedMs,
+	}
 }
 
 // withoutMembers returns a part without the list of its recovery point, which an agent does not need

@@ -217,6 +217,7 @@ var apiRequests = []struct {
 	{"CreateVolume", apiRequest{"", "", `{"name": "notes", "queue": "nowhere"}`, 404}},
 	{"ListVolumes", apiRequest{"", "", "", 200}},
 	{"ResizeVolume", apiRequest{"notes", "", `{"limit_bytes": "1073741824"}`, 404}},
+	{"SaveVolume", apiRequest{"notes", "", `{}`, 404}},
 	{"RecoverVolume", apiRequest{"notes", "", `{}`, 404}},
 	{"RemoveVolume", apiRequest{"notes", "", "", 404}},
 	{"ListTransfers", apiRequest{"", "", "", 200}},

@@ -8204,7 +8204,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xa3A\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xa0B\n" +
 	"\x0eClusterService\x12i\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"#\xe2\x92\x19\x04\b\x01\x10\f\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12s\n" +
 	"\n" +
@@ -8271,7 +8271,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0eRemoveArtifact\x12\x1f.llmos.v1.RemoveArtifactRequest\x1a .llmos.v1.RemoveArtifactResponse\"/\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/artifacts:remove\x12k\n" +
 	"\fCreateVolume\x12\x1d.llmos.v1.CreateVolumeRequest\x1a\x14.llmos.v1.VolumeView\"&\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/volumes\x12o\n" +
 	"\vListVolumes\x12\x1c.llmos.v1.ListVolumesRequest\x1a\x1d.llmos.v1.ListVolumesResponse\"#\xe2\x92\x19\x04\b\x01\x10\x0f\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\r\x12\v/v1/volumes\x12r\n" +
-	"\fResizeVolume\x12\x1d.llmos.v1.ResizeVolumeRequest\x1a\x14.llmos.v1.VolumeView\"-\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x17:\x01*2\x12/v1/volumes/{name}\x12\x87\x01\n" +
+	"\fResizeVolume\x12\x1d.llmos.v1.ResizeVolumeRequest\x1a\x14.llmos.v1.VolumeView\"-\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x17:\x01*2\x12/v1/volumes/{name}\x12{\n" +
+	"\n" +
+	"SaveVolume\x12\x1b.llmos.v1.SaveVolumeRequest\x1a\x1c.llmos.v1.SaveVolumeResponse\"2\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\x1c:\x01*\"\x17/v1/volumes/{name}:save\x12\x87\x01\n" +
 	"\rRecoverVolume\x12\x1e.llmos.v1.RecoverVolumeRequest\x1a\x1f.llmos.v1.RecoverVolumeResponse\"5\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/volumes/{name}:recover\x12y\n" +
 	"\fRemoveVolume\x12\x1d.llmos.v1.RemoveVolumeRequest\x1a\x1e.llmos.v1.RemoveVolumeResponse\"*\xe2\x92\x19\x04\b\x01\x10\r\xea\x92\x19\x04\b\x02\x10\x03\x82\xd3\xe4\x93\x02\x14*\x12/v1/volumes/{name}\x12s\n" +
 	"\vGetForecast\x12\x1c.llmos.v1.GetForecastRequest\x1a\x12.llmos.v1.Forecast\"2\xe2\x92\x19\x04\b\x01\x10\x10\xea\x92\x19\x04\b\x02\x10\x01\x82\xd3\xe4\x93\x02\x1c\x12\x1a/v1/jobs/{job_id}:forecast\x12}\n" +
@@ -8466,51 +8468,53 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*CreateVolumeRequest)(nil),        // 152: llmos.v1.CreateVolumeRequest
 	(*ListVolumesRequest)(nil),         // 153: llmos.v1.ListVolumesRequest
 	(*ResizeVolumeRequest)(nil),        // 154: llmos.v1.ResizeVolumeRequest
-	(*RecoverVolumeRequest)(nil),       // 155: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),        // 156: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),           // 157: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 158: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 159: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 160: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 161: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 162: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 163: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 164: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 165: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 166: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 167: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 168: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 169: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 170: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 171: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 172: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 173: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 174: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 175: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 176: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 177: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 178: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 179: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 180: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 181: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 182: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 183: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 184: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 185: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                 // 186: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),        // 187: llmos.v1.ListVolumesResponse
-	(*RecoverVolumeResponse)(nil),      // 188: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),       // 189: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),          // 190: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 191: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 192: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 193: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 194: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 195: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 196: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 197: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 198: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 199: llmos.v1.ReportTrafficResponse
+	(*SaveVolumeRequest)(nil),          // 155: llmos.v1.SaveVolumeRequest
+	(*RecoverVolumeRequest)(nil),       // 156: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),        // 157: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),           // 158: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 159: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 160: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 161: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 162: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 163: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 164: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 165: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 166: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 167: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 168: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 169: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 170: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 171: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 172: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 173: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 174: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 175: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 176: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 177: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 178: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 179: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 180: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 181: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 182: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 183: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 184: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 185: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 186: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                 // 187: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),        // 188: llmos.v1.ListVolumesResponse
+	(*SaveVolumeResponse)(nil),         // 189: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeResponse)(nil),      // 190: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),       // 191: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),          // 192: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 193: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 194: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 195: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 196: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 197: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 198: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 199: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 200: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 201: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	97,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -8667,97 +8671,99 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	152, // 151: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
 	153, // 152: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
 	154, // 153: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	155, // 154: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	156, // 155: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	59,  // 156: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	157, // 157: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	158, // 158: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	159, // 159: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	160, // 160: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	161, // 161: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 162: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	162, // 163: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	163, // 164: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	164, // 165: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	89,  // 166: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	92,  // 167: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	90,  // 168: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	165, // 169: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	136, // 170: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	166, // 171: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 172: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 173: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 174: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	16,  // 175: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	18,  // 176: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	20,  // 177: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	22,  // 178: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	167, // 179: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	66,  // 180: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	24,  // 181: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 182: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	64,  // 183: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	168, // 184: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	68,  // 185: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	71,  // 186: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	74,  // 187: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	169, // 188: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	170, // 189: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	81,  // 190: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	83,  // 191: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	87,  // 192: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	94,  // 193: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	27,  // 194: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	30,  // 195: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	33,  // 196: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	35,  // 197: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	39,  // 198: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	37,  // 199: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	41,  // 200: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	43,  // 201: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	171, // 202: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	172, // 203: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	173, // 204: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	117, // 205: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	51,  // 206: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	47,  // 207: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	53,  // 208: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	174, // 209: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	55,  // 210: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	175, // 211: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	176, // 212: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	177, // 213: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	178, // 214: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	179, // 215: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	180, // 216: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	181, // 217: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	182, // 218: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	183, // 219: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	184, // 220: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	185, // 221: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	186, // 222: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	187, // 223: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	186, // 224: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	188, // 225: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	189, // 226: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	60,  // 227: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	190, // 228: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	191, // 229: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	192, // 230: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	193, // 231: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	194, // 232: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 233: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	195, // 234: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	196, // 235: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	197, // 236: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	88,  // 237: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	88,  // 238: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	91,  // 239: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	198, // 240: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	170, // 241: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	199, // 242: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	172, // [172:243] is the sub-list for method output_type
-	101, // [101:172] is the sub-list for method input_type
+	155, // 154: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
+	156, // 155: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	157, // 156: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	59,  // 157: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	158, // 158: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	159, // 159: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	160, // 160: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	161, // 161: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	162, // 162: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 163: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	163, // 164: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	164, // 165: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	165, // 166: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	89,  // 167: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	92,  // 168: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	90,  // 169: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	166, // 170: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	136, // 171: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	167, // 172: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 173: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 174: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 175: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	16,  // 176: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	18,  // 177: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	20,  // 178: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	22,  // 179: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	168, // 180: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	66,  // 181: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	24,  // 182: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 183: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	64,  // 184: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	169, // 185: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	68,  // 186: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	71,  // 187: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	74,  // 188: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	170, // 189: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	171, // 190: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	81,  // 191: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	83,  // 192: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	87,  // 193: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	94,  // 194: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	27,  // 195: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	30,  // 196: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	33,  // 197: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	35,  // 198: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	39,  // 199: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	37,  // 200: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	41,  // 201: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	43,  // 202: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	172, // 203: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	173, // 204: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	174, // 205: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	117, // 206: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	51,  // 207: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	47,  // 208: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	53,  // 209: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	175, // 210: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	55,  // 211: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	176, // 212: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	177, // 213: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	178, // 214: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	179, // 215: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	180, // 216: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	181, // 217: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	182, // 218: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	183, // 219: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	184, // 220: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	185, // 221: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	186, // 222: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	187, // 223: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	188, // 224: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	187, // 225: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	189, // 226: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
+	190, // 227: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	191, // 228: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	60,  // 229: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	192, // 230: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	193, // 231: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	194, // 232: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	195, // 233: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	196, // 234: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 235: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	197, // 236: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	198, // 237: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	199, // 238: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	88,  // 239: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	88,  // 240: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	91,  // 241: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	200, // 242: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	171, // 243: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	201, // 244: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	173, // [173:245] is the sub-list for method output_type
+	101, // [101:173] is the sub-list for method input_type
 	101, // [101:101] is the sub-list for extension type_name
 	101, // [101:101] is the sub-list for extension extendee
 	0,   // [0:101] is the sub-list for field type_name

@@ -75,6 +75,7 @@ const (
 	ClusterService_CreateVolume_FullMethodName       = "/llmos.v1.ClusterService/CreateVolume"
 	ClusterService_ListVolumes_FullMethodName        = "/llmos.v1.ClusterService/ListVolumes"
 	ClusterService_ResizeVolume_FullMethodName       = "/llmos.v1.ClusterService/ResizeVolume"
+	ClusterService_SaveVolume_FullMethodName         = "/llmos.v1.ClusterService/SaveVolume"
 	ClusterService_RecoverVolume_FullMethodName      = "/llmos.v1.ClusterService/RecoverVolume"
 	ClusterService_RemoveVolume_FullMethodName       = "/llmos.v1.ClusterService/RemoveVolume"
 	ClusterService_GetForecast_FullMethodName        = "/llmos.v1.ClusterService/GetForecast"
@@ -215,6 +216,8 @@ type ClusterServiceClient interface {
 	ListVolumes(ctx context.Context, in *ListVolumesRequest, opts ...grpc.CallOption) (*ListVolumesResponse, error)
 	// ResizeVolume changes the size limit of a volume.
 	ResizeVolume(ctx context.Context, in *ResizeVolumeRequest, opts ...grpc.CallOption) (*VolumeView, error)
+	// SaveVolume requests a version of a volume that a task is using, or returns the progress of such a request.
+	SaveVolume(ctx context.Context, in *SaveVolumeRequest, opts ...grpc.CallOption) (*SaveVolumeResponse, error)
 	// RecoverVolume makes a volume usable again after the loss of its node, or after a restore.
 	RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*RecoverVolumeResponse, error)
 	// RemoveVolume deletes a volume, or one of its other versions.
@@ -846,6 +849,16 @@ func (c *clusterServiceClient) ResizeVolume(ctx context.Context, in *ResizeVolum
 	return out, nil
 }
 
+func (c *clusterServiceClient) SaveVolume(ctx context.Context, in *SaveVolumeRequest, opts ...grpc.CallOption) (*SaveVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SaveVolumeResponse)
+	err := c.cc.Invoke(ctx, ClusterService_SaveVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) RecoverVolume(ctx context.Context, in *RecoverVolumeRequest, opts ...grpc.CallOption) (*RecoverVolumeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RecoverVolumeResponse)
@@ -1158,6 +1171,8 @@ type ClusterServiceServer interface {
 	ListVolumes(context.Context, *ListVolumesRequest) (*ListVolumesResponse, error)
 	// ResizeVolume changes the size limit of a volume.
 	ResizeVolume(context.Context, *ResizeVolumeRequest) (*VolumeView, error)
+	// SaveVolume requests a version of a volume that a task is using, or returns the progress of such a request.
+	SaveVolume(context.Context, *SaveVolumeRequest) (*SaveVolumeResponse, error)
 	// RecoverVolume makes a volume usable again after the loss of its node, or after a restore.
 	RecoverVolume(context.Context, *RecoverVolumeRequest) (*RecoverVolumeResponse, error)
 	// RemoveVolume deletes a volume, or one of its other versions.
@@ -1363,6 +1378,9 @@ func (UnimplementedClusterServiceServer) ListVolumes(context.Context, *ListVolum
 }
 func (UnimplementedClusterServiceServer) ResizeVolume(context.Context, *ResizeVolumeRequest) (*VolumeView, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResizeVolume not implemented")
+}
+func (UnimplementedClusterServiceServer) SaveVolume(context.Context, *SaveVolumeRequest) (*SaveVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SaveVolume not implemented")
 }
 func (UnimplementedClusterServiceServer) RecoverVolume(context.Context, *RecoverVolumeRequest) (*RecoverVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RecoverVolume not implemented")
@@ -2325,6 +2343,24 @@ func _ClusterService_ResizeVolume_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_SaveVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SaveVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).SaveVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_SaveVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).SaveVolume(ctx, req.(*SaveVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_RecoverVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RecoverVolumeRequest)
 	if err := dec(in); err != nil {
@@ -2817,6 +2853,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ResizeVolume",
 			Handler:    _ClusterService_ResizeVolume_Handler,
+		},
+		{
+			MethodName: "SaveVolume",
+			Handler:    _ClusterService_SaveVolume_Handler,
 		},
 		{
 			MethodName: "RecoverVolume",

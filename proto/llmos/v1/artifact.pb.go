@@ -431,7 +431,9 @@ type ArtifactVersion struct {
 	// Set if the version is the part of one index in the output of an array that is no sweep.
 	ArrayPart *ArrayPart `protobuf:"bytes,3000,opt,name=array_part,json=arrayPart,proto3" json:"array_part,omitempty"`
 	// Set if the version belongs to the rounds of a job that trains across sites.
-	SitePart      *SitePart `protobuf:"bytes,3550,opt,name=site_part,json=sitePart,proto3" json:"site_part,omitempty"`
+	SitePart *SitePart `protobuf:"bytes,3550,opt,name=site_part,json=sitePart,proto3" json:"site_part,omitempty"`
+	// Set if the version belongs to a volume.
+	Volume        *VolumeState `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -630,6 +632,13 @@ func (x *ArtifactVersion) GetArrayPart() *ArrayPart {
 func (x *ArtifactVersion) GetSitePart() *SitePart {
 	if x != nil {
 		return x.SitePart
+	}
+	return nil
+}
+
+func (x *ArtifactVersion) GetVolume() *VolumeState {
+	if x != nil {
+		return x.Volume
 	}
 	return nil
 }
@@ -3851,6 +3860,7 @@ type ArtifactProvenance struct {
 	User          string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`              // See ArtifactVersion.user.
 	Source        string                 `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`          // See ArtifactVersion.source.
 	Copies        int32                  `protobuf:"varint,6,opt,name=copies,proto3" json:"copies,omitempty"`         // See ArtifactVersion.copies.
+	Volume        *VolumeProvenance      `protobuf:"bytes,7,opt,name=volume,proto3" json:"volume,omitempty"`          // Set if the version belongs to a volume.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3927,11 +3937,18 @@ func (x *ArtifactProvenance) GetCopies() int32 {
 	return 0
 }
 
+func (x *ArtifactProvenance) GetVolume() *VolumeProvenance {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
 var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x1bllmos/v1/volume_state.proto\"\xe3\x01\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -3944,7 +3961,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xd6\x06\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\x8c\a\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -3975,7 +3992,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"array_part\x18\xb8\x17 \x01(\v2\x13.llmos.v1.ArrayPartB\x04\xc0\xf3\x18\n" +
 	"R\tarrayPart\x126\n" +
 	"\tsite_part\x18\xde\x1b \x01(\v2\x12.llmos.v1.SitePartB\x04\xc0\xf3\x18\n" +
-	"R\bsitePart\"c\n" +
+	"R\bsitePart\x124\n" +
+	"\x06volume\x18\xe4\x19 \x01(\v2\x15.llmos.v1.VolumeStateB\x04\xc0\xf3\x18\vR\x06volume\"c\n" +
 	"\tArrayPart\x12\x14\n" +
 	"\x05array\x18\x01 \x01(\tR\x05array\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
@@ -4219,7 +4237,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\romitted_files\x18\x02 \x01(\x05R\fomittedFiles\x12#\n" +
 	"\romitted_bytes\x18\x03 \x01(\x03R\fomittedBytes\x12#\n" +
 	"\romitted_paths\x18\x04 \x03(\tR\fomittedPaths\x12\"\n" +
-	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xc4\x01\n" +
+	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xfe\x01\n" +
 	"\x12ArtifactProvenance\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -4228,7 +4246,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05queue\x18\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12\x1a\n" +
 	"\x04user\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04user\x12\x1e\n" +
 	"\x06source\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06source\x12\x16\n" +
-	"\x06copies\x18\x06 \x01(\x05R\x06copies*_\n" +
+	"\x06copies\x18\x06 \x01(\x05R\x06copies\x128\n" +
+	"\x06volume\x18\a \x01(\v2\x1a.llmos.v1.VolumeProvenanceB\x04\xc0\xf3\x18\vR\x06volume*_\n" +
 	"\vInputLayout\x12\x1c\n" +
 	"\x18INPUT_LAYOUT_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13INPUT_LAYOUT_MERGED\x10\x01\x12\x19\n" +
@@ -4312,7 +4331,9 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*ArtifactProvenance)(nil),      // 48: llmos.v1.ArtifactProvenance
 	(*ArtifactStoreStatus)(nil),     // 49: llmos.v1.ArtifactStoreStatus
 	(*SitePart)(nil),                // 50: llmos.v1.SitePart
-	(*RightsLimit)(nil),             // 51: llmos.v1.RightsLimit
+	(*VolumeState)(nil),             // 51: llmos.v1.VolumeState
+	(*RightsLimit)(nil),             // 52: llmos.v1.RightsLimit
+	(*VolumeProvenance)(nil),        // 53: llmos.v1.VolumeProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	5,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
@@ -4322,49 +4343,51 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	8,  // 4: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
 	7,  // 5: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
 	50, // 6: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
-	51, // 7: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
-	11, // 8: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	1,  // 9: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	2,  // 10: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	0,  // 11: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
-	3,  // 12: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	6,  // 13: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	51, // 14: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
-	6,  // 15: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	48, // 16: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	11, // 17: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	10, // 18: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	17, // 19: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	11, // 20: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	23, // 21: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	11, // 22: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	2,  // 23: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
-	11, // 24: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	8,  // 25: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
-	4,  // 26: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	6,  // 27: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	16, // 28: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	11, // 29: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	33, // 30: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	39, // 31: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	35, // 32: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	37, // 33: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	40, // 34: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	34, // 35: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
-	38, // 36: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	11, // 37: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	37, // 38: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	39, // 39: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	44, // 40: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	34, // 41: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	35, // 42: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	40, // 43: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	47, // 44: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	51, // 7: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
+	52, // 8: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	11, // 9: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	1,  // 10: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	2,  // 11: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	0,  // 12: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
+	3,  // 13: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	6,  // 14: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	52, // 15: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	6,  // 16: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	48, // 17: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	11, // 18: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	10, // 19: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	17, // 20: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	11, // 21: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	23, // 22: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	11, // 23: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	2,  // 24: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	11, // 25: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	8,  // 26: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
+	4,  // 27: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	6,  // 28: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	16, // 29: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	11, // 30: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	33, // 31: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	39, // 32: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	35, // 33: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	37, // 34: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	40, // 35: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	34, // 36: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	38, // 37: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	11, // 38: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	37, // 39: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	39, // 40: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	44, // 41: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	34, // 42: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	35, // 43: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	40, // 44: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	47, // 45: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	53, // 46: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
+	47, // [47:47] is the sub-list for method output_type
+	47, // [47:47] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4378,6 +4401,7 @@ func file_llmos_v1_artifact_proto_init() {
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_store_proto_init()
+	file_llmos_v1_volume_state_proto_init()
 	file_llmos_v1_artifact_proto_msgTypes[28].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),

@@ -2346,8 +2346,9 @@ type AssignedVolume struct {
 	Continued     bool                   `protobuf:"varint,4,opt,name=continued,proto3" json:"continued,omitempty"` // See VolumeWriter.continued.
 	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`         // Index of a state in which the task has the lease.
 	Generation    uint64                 `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"`
-	Proof         []byte                 `protobuf:"bytes,7,opt,name=proof,proto3" json:"proof,omitempty"`       // The servers' proof that the node has the lease.
-	Obstacle      string                 `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // If set, the task must not start, for this reason.
+	Proof         []byte                 `protobuf:"bytes,7,opt,name=proof,proto3" json:"proof,omitempty"`         // The servers' proof that the node has the lease.
+	Obstacle      string                 `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"`   // If set, the task must not start, for this reason.
+	Workspace     *JobSpec               `protobuf:"bytes,9,opt,name=workspace,proto3" json:"workspace,omitempty"` // See Volume.workspace. The node stores the spec with the files.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2436,6 +2437,13 @@ func (x *AssignedVolume) GetObstacle() string {
 		return x.Obstacle
 	}
 	return ""
+}
+
+func (x *AssignedVolume) GetWorkspace() *JobSpec {
+	if x != nil {
+		return x.Workspace
+	}
+	return nil
 }
 
 // PeerHosts extends Assignment.reachable. A job, the replicas of its services and its spares are peers,
@@ -5110,7 +5118,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x15llmos/v1/volume.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x15llmos/v1/volume.proto\x1a\x1bllmos/v1/volume_state.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
 	"\x0fCallBackRequest\x12\x1b\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -5310,7 +5318,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x02\n" +
 	"\x0eAssignedVolume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -5323,7 +5331,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"generation\x18\x06 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
 	"\x05proof\x18\a \x01(\fR\x05proof\x12\x1a\n" +
-	"\bobstacle\x18\b \x01(\tR\bobstacle\"\"\n" +
+	"\bobstacle\x18\b \x01(\tR\bobstacle\x12/\n" +
+	"\tworkspace\x18\t \x01(\v2\x11.llmos.v1.JobSpecR\tworkspace\"\"\n" +
 	"\tPeerHosts\x12\x15\n" +
 	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xf9\x02\n" +
 	"\bGangList\x12\x12\n" +
@@ -5684,45 +5693,46 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(LeaseMode)(0),                    // 92: llmos.v1.LeaseMode
 	(*HookContext)(nil),               // 93: llmos.v1.HookContext
 	(*VolumeDefinition)(nil),          // 94: llmos.v1.VolumeDefinition
-	(*ResumePoint)(nil),               // 95: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 96: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 97: llmos.v1.InputUse
-	(InputLayout)(0),                  // 98: llmos.v1.InputLayout
-	(*Device)(nil),                    // 99: llmos.v1.Device
-	(MemberRole)(0),                   // 100: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 101: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 102: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 103: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 104: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 105: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 106: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 107: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 108: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 109: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 110: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 111: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 112: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 113: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 114: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 115: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 116: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 117: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 118: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 119: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 120: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 121: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 122: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 123: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 124: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 125: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 126: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 127: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 128: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 129: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 130: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 131: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 132: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 133: llmos.v1.RunNodeHookResponse
+	(*JobSpec)(nil),                   // 95: llmos.v1.JobSpec
+	(*ResumePoint)(nil),               // 96: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 97: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 98: llmos.v1.InputUse
+	(InputLayout)(0),                  // 99: llmos.v1.InputLayout
+	(*Device)(nil),                    // 100: llmos.v1.Device
+	(MemberRole)(0),                   // 101: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 102: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 103: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 104: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 105: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 106: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 107: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 108: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 109: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 110: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 111: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 112: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 113: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 114: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 115: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 116: llmos.v1.FindStoredRequest
+	(*ExtractWeightsRequest)(nil),     // 117: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 118: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 119: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 120: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 121: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 122: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 123: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 124: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 125: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 126: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 127: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 128: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 129: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 130: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 131: llmos.v1.CommitUploadResponse
+	(*ExtractWeightsResponse)(nil),    // 132: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 133: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 134: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -5798,95 +5808,96 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	22,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
 	94,  // 71: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
 	19,  // 72: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	19,  // 73: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	25,  // 74: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	35,  // 75: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	95,  // 76: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	38,  // 77: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	87,  // 78: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	40,  // 79: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	20,  // 80: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	30,  // 81: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	31,  // 82: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	33,  // 83: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	33,  // 84: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	96,  // 85: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	19,  // 86: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	19,  // 87: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	97,  // 88: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	98,  // 89: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	39,  // 90: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	20,  // 91: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	67,  // 92: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	45,  // 93: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	99,  // 94: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	100, // 95: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	101, // 96: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 97: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 98: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	53,  // 99: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	102, // 100: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	103, // 101: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	104, // 102: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	105, // 103: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	106, // 104: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	107, // 105: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	108, // 106: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	109, // 107: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	110, // 108: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	111, // 109: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	112, // 110: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	113, // 111: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	114, // 112: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	115, // 113: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	116, // 114: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	47,  // 115: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	49,  // 116: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	51,  // 117: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	117, // 118: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	118, // 119: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	44,  // 120: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	27,  // 121: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	42,  // 122: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	57,  // 123: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	59,  // 124: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	60,  // 125: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	55,  // 126: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 127: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 128: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	54,  // 129: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	119, // 130: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	120, // 131: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	121, // 132: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	122, // 133: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	123, // 134: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	124, // 135: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	125, // 136: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	125, // 137: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	126, // 138: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	127, // 139: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	128, // 140: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	129, // 141: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	130, // 142: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	81,  // 143: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	131, // 144: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	48,  // 145: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	50,  // 146: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	52,  // 147: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	132, // 148: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	133, // 149: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	46,  // 150: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	28,  // 151: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	43,  // 152: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	58,  // 153: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	61,  // 154: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	61,  // 155: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	56,  // 156: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	127, // [127:157] is the sub-list for method output_type
-	97,  // [97:127] is the sub-list for method input_type
-	97,  // [97:97] is the sub-list for extension type_name
-	97,  // [97:97] is the sub-list for extension extendee
-	0,   // [0:97] is the sub-list for field type_name
+	95,  // 73: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
+	19,  // 74: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	25,  // 75: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	35,  // 76: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	96,  // 77: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	38,  // 78: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	87,  // 79: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	40,  // 80: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	20,  // 81: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	30,  // 82: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	31,  // 83: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	33,  // 84: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	33,  // 85: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	97,  // 86: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	19,  // 87: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	19,  // 88: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	98,  // 89: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	99,  // 90: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	39,  // 91: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	20,  // 92: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	67,  // 93: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	45,  // 94: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	100, // 95: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	101, // 96: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	102, // 97: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 98: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 99: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	53,  // 100: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	103, // 101: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	104, // 102: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	105, // 103: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	106, // 104: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	107, // 105: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	108, // 106: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	109, // 107: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	110, // 108: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	111, // 109: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	112, // 110: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	113, // 111: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	114, // 112: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	115, // 113: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	116, // 114: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	117, // 115: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	47,  // 116: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	49,  // 117: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	51,  // 118: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	118, // 119: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	119, // 120: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	44,  // 121: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	27,  // 122: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	42,  // 123: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	57,  // 124: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	59,  // 125: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	60,  // 126: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	55,  // 127: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 128: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 129: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	54,  // 130: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	120, // 131: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	121, // 132: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	122, // 133: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	123, // 134: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	124, // 135: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	125, // 136: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	126, // 137: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	126, // 138: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	127, // 139: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	128, // 140: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	129, // 141: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	130, // 142: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	131, // 143: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	81,  // 144: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	132, // 145: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	48,  // 146: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	50,  // 147: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	52,  // 148: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	133, // 149: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	134, // 150: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	46,  // 151: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	28,  // 152: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	43,  // 153: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	58,  // 154: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	61,  // 155: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	61,  // 156: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	56,  // 157: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	128, // [128:158] is the sub-list for method output_type
+	98,  // [98:128] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -5912,6 +5923,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_transfer_proto_init()
 	file_llmos_v1_volume_proto_init()
+	file_llmos_v1_volume_state_proto_init()
 	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_weights_proto_init()

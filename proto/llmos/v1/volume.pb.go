@@ -32,8 +32,10 @@ const (
 	VolumeOutcome_VOLUME_OUTCOME_STORED      VolumeOutcome = 1 // The node has stored files that the servers have not recorded yet.
 	VolumeOutcome_VOLUME_OUTCOME_UNUSED      VolumeOutcome = 2 // The task never got the directory.
 	VolumeOutcome_VOLUME_OUTCOME_FAILED      VolumeOutcome = 3 // The node cannot store the files.
-	VolumeOutcome_VOLUME_OUTCOME_IN_USE      VolumeOutcome = 4 // A task from an earlier cluster generation still uses the directory.
-	VolumeOutcome_VOLUME_OUTCOME_RECORDED    VolumeOutcome = 5 // An earlier cluster generation has recorded the stored files.
+	VolumeOutcome_VOLUME_OUTCOME_IN_USE      VolumeOutcome = 4 // A task still uses the directory. The report can have a version or an error.
+	VolumeOutcome_VOLUME_OUTCOME_RECORDED    VolumeOutcome = 5 // The servers have recorded the stored files before.
+	// The node deletes the directory if the servers accept this report, and otherwise stores the files first.
+	VolumeOutcome_VOLUME_OUTCOME_OFFERED VolumeOutcome = 6
 )
 
 // Enum value maps for VolumeOutcome.
@@ -45,6 +47,7 @@ var (
 		3: "VOLUME_OUTCOME_FAILED",
 		4: "VOLUME_OUTCOME_IN_USE",
 		5: "VOLUME_OUTCOME_RECORDED",
+		6: "VOLUME_OUTCOME_OFFERED",
 	}
 	VolumeOutcome_value = map[string]int32{
 		"VOLUME_OUTCOME_UNSPECIFIED": 0,
@@ -53,6 +56,7 @@ var (
 		"VOLUME_OUTCOME_FAILED":      3,
 		"VOLUME_OUTCOME_IN_USE":      4,
 		"VOLUME_OUTCOME_RECORDED":    5,
+		"VOLUME_OUTCOME_OFFERED":     6,
 	}
 )
 
@@ -90,11 +94,11 @@ const (
 	VolumeStatus_VOLUME_STATUS_UNSPECIFIED VolumeStatus = 0
 	VolumeStatus_VOLUME_STATUS_IDLE        VolumeStatus = 1
 	VolumeStatus_VOLUME_STATUS_IN_USE      VolumeStatus = 2
-	VolumeStatus_VOLUME_STATUS_STORING     VolumeStatus = 3 // The task has ended, and its node is storing the changes.
+	VolumeStatus_VOLUME_STATUS_STORING     VolumeStatus = 3 // The node is storing the changes of an ended task, or repairing the stored files.
 	VolumeStatus_VOLUME_STATUS_UNSTORED    VolumeStatus = 4 // The node could not store the changes. A task can use them on that node.
 	VolumeStatus_VOLUME_STATUS_UNREACHABLE VolumeStatus = 5 // The newest files are only on unreachable or removed nodes.
 	VolumeStatus_VOLUME_STATUS_UNCONFIRMED VolumeStatus = 6 // The cluster was restored, so newer files may exist.
-	VolumeStatus_VOLUME_STATUS_FULL        VolumeStatus = 7 // The files exceed the size limit.
+	VolumeStatus_VOLUME_STATUS_FULL        VolumeStatus = 7 // The files exceed the size limit. A task can use them, but cannot add more.
 )
 
 // Enum value maps for VolumeStatus.
@@ -148,105 +152,17 @@ func (VolumeStatus) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
-// VolumeDefinition holds what a user has chosen for a volume. A node stores the definition with the
-// files, so that a restored cluster can adopt a volume that its backup lacks.
-type VolumeDefinition struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Set by the servers, and never reused.
-	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Jobs in this queue and its descendants can mount the volume.
-	Queue         string `protobuf:"bytes,3,opt,name=queue,proto3" json:"queue,omitempty"`
-	Owner         string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`        // ID of the user who created the volume.
-	Personal      bool   `protobuf:"varint,5,opt,name=personal,proto3" json:"personal,omitempty"` // If true, only the owner's jobs can mount the volume.
-	LimitBytes    int64  `protobuf:"varint,6,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VolumeDefinition) Reset() {
-	*x = VolumeDefinition{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VolumeDefinition) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VolumeDefinition) ProtoMessage() {}
-
-func (x *VolumeDefinition) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VolumeDefinition.ProtoReflect.Descriptor instead.
-func (*VolumeDefinition) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *VolumeDefinition) GetId() string {
-	if x != nil {
-		return x.Id
-	}
-	return ""
-}
-
-func (x *VolumeDefinition) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *VolumeDefinition) GetQueue() string {
-	if x != nil {
-		return x.Queue
-	}
-	return ""
-}
-
-func (x *VolumeDefinition) GetOwner() string {
-	if x != nil {
-		return x.Owner
-	}
-	return ""
-}
-
-func (x *VolumeDefinition) GetPersonal() bool {
-	if x != nil {
-		return x.Personal
-	}
-	return false
-}
-
-func (x *VolumeDefinition) GetLimitBytes() int64 {
-	if x != nil {
-		return x.LimitBytes
-	}
-	return 0
-}
-
 // Volume is the record of a volume. Its stored versions are the versions of a hidden artifact.
 type Volume struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Definition *VolumeDefinition      `protobuf:"bytes,1,opt,name=definition,proto3" json:"definition,omitempty"`
 	CreatedMs  int64                  `protobuf:"varint,2,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	// Number of the latest lease. A lease gives one node the right to change the files. The version that
-	// the node then stores has the lease's number.
+	// Number of the latest lease. A lease gives one node the right to change the files.
 	Lease uint64 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
 	// Set from the placement of a task until its node has stored the task's changes.
 	Writer  *VolumeWriter `protobuf:"bytes,4,opt,name=writer,proto3" json:"writer,omitempty"`
 	Version uint64        `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"` // The version that the next task gets. 0 means an empty directory.
-	// An earlier version that is kept until the current version has two copies. 0 if there is none.
+	// The newest clean version that has had its copies, unless that is the current version. 0 if there is none.
 	PreviousVersion uint64 `protobuf:"varint,6,opt,name=previous_version,json=previousVersion,proto3" json:"previous_version,omitempty"`
 	StoredMs        int64  `protobuf:"varint,7,opt,name=stored_ms,json=storedMs,proto3" json:"stored_ms,omitempty"`    // When the volume's files were last known to equal the current version.
 	UsedBytes       int64  `protobuf:"varint,8,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"` // Disk space of the files at that time.
@@ -255,14 +171,21 @@ type Volume struct {
 	// later generation until a user has recovered the volume.
 	Generation uint64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
 	// The spec of the last job that used the volume as its home directory. Returned only to that job's owner.
-	Workspace     *JobSpec `protobuf:"bytes,11,opt,name=workspace,proto3" json:"workspace,omitempty"`
+	Workspace      *JobSpec `protobuf:"bytes,11,opt,name=workspace,proto3" json:"workspace,omitempty"`
+	LastVersion    uint64   `protobuf:"varint,12,opt,name=last_version,json=lastVersion,proto3" json:"last_version,omitempty"`            // The highest number that a version has had.
+	SaveIntervalMs int64    `protobuf:"varint,13,opt,name=save_interval_ms,json=saveIntervalMs,proto3" json:"save_interval_ms,omitempty"` // Time between versions while a task runs. 0 means 5 minutes.
+	SavesRequested uint64   `protobuf:"varint,14,opt,name=saves_requested,json=savesRequested,proto3" json:"saves_requested,omitempty"`   // Number of the latest request for a version.
+	SavesAnswered  uint64   `protobuf:"varint,15,opt,name=saves_answered,json=savesAnswered,proto3" json:"saves_answered,omitempty"`      // The latest request that has led to a version or to save_error.
+	// Why the node could not take a version while a task ran, or could not repair the current version.
+	SaveError     string `protobuf:"bytes,16,opt,name=save_error,json=saveError,proto3" json:"save_error,omitempty"`
+	NeedsRepair   bool   `protobuf:"varint,17,opt,name=needs_repair,json=needsRepair,proto3" json:"needs_repair,omitempty"` // The node must store its directory again, because copies were lost.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[1]
+	mi := &file_llmos_v1_volume_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -274,7 +197,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[1]
+	mi := &file_llmos_v1_volume_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -287,7 +210,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Volume) GetDefinition() *VolumeDefinition {
@@ -367,6 +290,48 @@ func (x *Volume) GetWorkspace() *JobSpec {
 	return nil
 }
 
+func (x *Volume) GetLastVersion() uint64 {
+	if x != nil {
+		return x.LastVersion
+	}
+	return 0
+}
+
+func (x *Volume) GetSaveIntervalMs() int64 {
+	if x != nil {
+		return x.SaveIntervalMs
+	}
+	return 0
+}
+
+func (x *Volume) GetSavesRequested() uint64 {
+	if x != nil {
+		return x.SavesRequested
+	}
+	return 0
+}
+
+func (x *Volume) GetSavesAnswered() uint64 {
+	if x != nil {
+		return x.SavesAnswered
+	}
+	return 0
+}
+
+func (x *Volume) GetSaveError() string {
+	if x != nil {
+		return x.SaveError
+	}
+	return ""
+}
+
+func (x *Volume) GetNeedsRepair() bool {
+	if x != nil {
+		return x.NeedsRepair
+	}
+	return false
+}
+
 // VolumeWriter is the task that has, or last had, the lease of a volume. The task runs on Volume.node_id.
 type VolumeWriter struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -381,7 +346,7 @@ type VolumeWriter struct {
 
 func (x *VolumeWriter) Reset() {
 	*x = VolumeWriter{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[2]
+	mi := &file_llmos_v1_volume_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +358,7 @@ func (x *VolumeWriter) String() string {
 func (*VolumeWriter) ProtoMessage() {}
 
 func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[2]
+	mi := &file_llmos_v1_volume_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +371,7 @@ func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeWriter.ProtoReflect.Descriptor instead.
 func (*VolumeWriter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *VolumeWriter) GetTaskId() string {
@@ -456,6 +421,7 @@ type ChangeVolume struct {
 	//	*ChangeVolume_Recover
 	//	*ChangeVolume_RemoveVersion
 	//	*ChangeVolume_Remove
+	//	*ChangeVolume_Save
 	Change        isChangeVolume_Change `protobuf_oneof:"change"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -463,7 +429,7 @@ type ChangeVolume struct {
 
 func (x *ChangeVolume) Reset() {
 	*x = ChangeVolume{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[3]
+	mi := &file_llmos_v1_volume_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -475,7 +441,7 @@ func (x *ChangeVolume) String() string {
 func (*ChangeVolume) ProtoMessage() {}
 
 func (x *ChangeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[3]
+	mi := &file_llmos_v1_volume_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -488,7 +454,7 @@ func (x *ChangeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVolume.ProtoReflect.Descriptor instead.
 func (*ChangeVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ChangeVolume) GetVolumeId() string {
@@ -557,6 +523,15 @@ func (x *ChangeVolume) GetRemove() bool {
 	return false
 }
 
+func (x *ChangeVolume) GetSave() *VolumeSave {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeVolume_Save); ok {
+			return x.Save
+		}
+	}
+	return nil
+}
+
 type isChangeVolume_Change interface {
 	isChangeVolume_Change()
 }
@@ -581,6 +556,10 @@ type ChangeVolume_Remove struct {
 	Remove bool `protobuf:"varint,7,opt,name=remove,proto3,oneof"`
 }
 
+type ChangeVolume_Save struct {
+	Save *VolumeSave `protobuf:"bytes,8,opt,name=save,proto3,oneof"`
+}
+
 func (*ChangeVolume_Create) isChangeVolume_Change() {}
 
 func (*ChangeVolume_LimitBytes) isChangeVolume_Change() {}
@@ -590,6 +569,53 @@ func (*ChangeVolume_Recover) isChangeVolume_Change() {}
 func (*ChangeVolume_RemoveVersion) isChangeVolume_Change() {}
 
 func (*ChangeVolume_Remove) isChangeVolume_Change() {}
+
+func (*ChangeVolume_Save) isChangeVolume_Change() {}
+
+// VolumeSave requests a version of a volume that a task is using.
+type VolumeSave struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	IntervalMs    int64                  `protobuf:"varint,1,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"` // If positive, the new Volume.save_interval_ms.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeSave) Reset() {
+	*x = VolumeSave{}
+	mi := &file_llmos_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeSave) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeSave) ProtoMessage() {}
+
+func (x *VolumeSave) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeSave.ProtoReflect.Descriptor instead.
+func (*VolumeSave) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *VolumeSave) GetIntervalMs() int64 {
+	if x != nil {
+		return x.IntervalMs
+	}
+	return 0
+}
 
 // NewVolume describes a volume to create.
 type NewVolume struct {
@@ -716,13 +742,23 @@ func (x *VolumeRecovery) GetDiscardsChanges() bool {
 
 // VolumeReport is a node's statement about its directory of a volume.
 type VolumeReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Definition    *VolumeDefinition      `protobuf:"bytes,1,opt,name=definition,proto3" json:"definition,omitempty"`
-	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
-	TaskId        string                 `protobuf:"bytes,3,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"` // The last task of the lease.
-	Outcome       VolumeOutcome          `protobuf:"varint,4,opt,name=outcome,proto3,enum=llmos.v1.VolumeOutcome" json:"outcome,omitempty"`
-	UsedBytes     int64                  `protobuf:"varint,5,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
-	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"` // With VOLUME_OUTCOME_FAILED.
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Definition *VolumeDefinition      `protobuf:"bytes,1,opt,name=definition,proto3" json:"definition,omitempty"`
+	Lease      uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	TaskId     string                 `protobuf:"bytes,3,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"` // The last task of the lease.
+	Outcome    VolumeOutcome          `protobuf:"varint,4,opt,name=outcome,proto3,enum=llmos.v1.VolumeOutcome" json:"outcome,omitempty"`
+	UsedBytes  int64                  `protobuf:"varint,5,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	Error      string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"` // With VOLUME_OUTCOME_FAILED or VOLUME_OUTCOME_IN_USE.
+	// These fields describe stored files; see VolumeState.
+	Sequence       uint64 `protobuf:"varint,7,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Unclean        bool   `protobuf:"varint,8,opt,name=unclean,proto3" json:"unclean,omitempty"`
+	AddedBytes     int64  `protobuf:"varint,9,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`
+	RewrittenBytes int64  `protobuf:"varint,10,opt,name=rewritten_bytes,json=rewrittenBytes,proto3" json:"rewritten_bytes,omitempty"`
+	AgeMs          int64  `protobuf:"varint,11,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`                   // How long before the report the directory had those files.
+	SaveRequest    uint64 `protobuf:"varint,12,opt,name=save_request,json=saveRequest,proto3" json:"save_request,omitempty"` // The VolumeOrder.save_request that the report answers.
+	// With VOLUME_OUTCOME_OFFERED: the generation that knows the lease, and whether it has recorded the files.
+	Generation    uint64 `protobuf:"varint,13,opt,name=generation,proto3" json:"generation,omitempty"`
+	Recorded      bool   `protobuf:"varint,14,opt,name=recorded,proto3" json:"recorded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -799,6 +835,62 @@ func (x *VolumeReport) GetError() string {
 	return ""
 }
 
+func (x *VolumeReport) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *VolumeReport) GetUnclean() bool {
+	if x != nil {
+		return x.Unclean
+	}
+	return false
+}
+
+func (x *VolumeReport) GetAddedBytes() int64 {
+	if x != nil {
+		return x.AddedBytes
+	}
+	return 0
+}
+
+func (x *VolumeReport) GetRewrittenBytes() int64 {
+	if x != nil {
+		return x.RewrittenBytes
+	}
+	return 0
+}
+
+func (x *VolumeReport) GetAgeMs() int64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *VolumeReport) GetSaveRequest() uint64 {
+	if x != nil {
+		return x.SaveRequest
+	}
+	return 0
+}
+
+func (x *VolumeReport) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *VolumeReport) GetRecorded() bool {
+	if x != nil {
+		return x.Recorded
+	}
+	return false
+}
+
 // ReportVolume is the Raft command for a VolumeReport.
 type ReportVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -866,6 +958,7 @@ type VolumeOrders struct {
 	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // Index of the state from which the list was made.
 	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Orders        []*VolumeOrder         `protobuf:"bytes,3,rep,name=orders,proto3" json:"orders,omitempty"`
+	StateVersion  uint32                 `protobuf:"varint,4,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -921,6 +1014,13 @@ func (x *VolumeOrders) GetOrders() []*VolumeOrder {
 	return nil
 }
 
+func (x *VolumeOrders) GetStateVersion() uint32 {
+	if x != nil {
+		return x.StateVersion
+	}
+	return 0
+}
+
 // VolumeOrder tells a node to keep the directory of a volume.
 type VolumeOrder struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -929,7 +1029,12 @@ type VolumeOrder struct {
 	// If set, this task has ended, and the node must answer with a VolumeReport.
 	EndedTaskId string `protobuf:"bytes,3,opt,name=ended_task_id,json=endedTaskId,proto3" json:"ended_task_id,omitempty"`
 	// With ended_task_id: the directory may have changes, so a missing directory is an error.
-	MayHaveChanges bool `protobuf:"varint,4,opt,name=may_have_changes,json=mayHaveChanges,proto3" json:"may_have_changes,omitempty"`
+	MayHaveChanges bool   `protobuf:"varint,4,opt,name=may_have_changes,json=mayHaveChanges,proto3" json:"may_have_changes,omitempty"`
+	SaveIntervalMs int64  `protobuf:"varint,5,opt,name=save_interval_ms,json=saveIntervalMs,proto3" json:"save_interval_ms,omitempty"` // If positive, the node takes versions while the lease's task runs.
+	SaveRequest    uint64 `protobuf:"varint,6,opt,name=save_request,json=saveRequest,proto3" json:"save_request,omitempty"`            // If positive, the node must answer this request for a version.
+	ManifestSha256 []byte `protobuf:"bytes,7,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`    // The current version, if the servers list the node as a holder.
+	HasSaveError   bool   `protobuf:"varint,8,opt,name=has_save_error,json=hasSaveError,proto3" json:"has_save_error,omitempty"`
+	NeedsRepair    bool   `protobuf:"varint,9,opt,name=needs_repair,json=needsRepair,proto3" json:"needs_repair,omitempty"` // See Volume.needs_repair.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -988,6 +1093,41 @@ func (x *VolumeOrder) GetEndedTaskId() string {
 func (x *VolumeOrder) GetMayHaveChanges() bool {
 	if x != nil {
 		return x.MayHaveChanges
+	}
+	return false
+}
+
+func (x *VolumeOrder) GetSaveIntervalMs() int64 {
+	if x != nil {
+		return x.SaveIntervalMs
+	}
+	return 0
+}
+
+func (x *VolumeOrder) GetSaveRequest() uint64 {
+	if x != nil {
+		return x.SaveRequest
+	}
+	return 0
+}
+
+func (x *VolumeOrder) GetManifestSha256() []byte {
+	if x != nil {
+		return x.ManifestSha256
+	}
+	return nil
+}
+
+func (x *VolumeOrder) GetHasSaveError() bool {
+	if x != nil {
+		return x.HasSaveError
+	}
+	return false
+}
+
+func (x *VolumeOrder) GetNeedsRepair() bool {
+	if x != nil {
+		return x.NeedsRepair
 	}
 	return false
 }
@@ -1209,17 +1349,18 @@ func (x *ListVolumesResponse) GetMore() bool {
 
 // VolumeView is a volume with its status and its stored versions.
 type VolumeView struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Volume   *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Status   VolumeStatus           `protobuf:"varint,2,opt,name=status,proto3,enum=llmos.v1.VolumeStatus" json:"status,omitempty"`
-	Reason   string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // One sentence that explains the status. Empty if the volume is idle.
-	Remedy   string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
-	NodeName string                 `protobuf:"bytes,5,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"` // Name of Volume.node_id.
-	// Newest first. Versions other than the current and the previous one have files that a recovery has set aside.
-	Versions      []*ArtifactVersion `protobuf:"bytes,6,rep,name=versions,proto3" json:"versions,omitempty"`
-	OwnerName     string             `protobuf:"bytes,7,opt,name=owner_name,json=ownerName,proto3" json:"owner_name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Volume           *Volume                `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Status           VolumeStatus           `protobuf:"varint,2,opt,name=status,proto3,enum=llmos.v1.VolumeStatus" json:"status,omitempty"`
+	Reason           string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"` // One sentence that explains the status. Empty if the volume is idle.
+	Remedy           string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	NodeName         string                 `protobuf:"bytes,5,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"` // Name of Volume.node_id.
+	Versions         []*ArtifactVersion     `protobuf:"bytes,6,rep,name=versions,proto3" json:"versions,omitempty"`                 // Highest number first.
+	OwnerName        string                 `protobuf:"bytes,7,opt,name=owner_name,json=ownerName,proto3" json:"owner_name,omitempty"`
+	ProtectedVersion uint64                 `protobuf:"varint,8,opt,name=protected_version,json=protectedVersion,proto3" json:"protected_version,omitempty"` // The newest clean version that has its copies. 0 if there is none.
+	ProtectedMs      int64                  `protobuf:"varint,9,opt,name=protected_ms,json=protectedMs,proto3" json:"protected_ms,omitempty"`                // When the volume last had the files of that version.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *VolumeView) Reset() {
@@ -1301,6 +1442,20 @@ func (x *VolumeView) GetOwnerName() string {
 	return ""
 }
 
+func (x *VolumeView) GetProtectedVersion() uint64 {
+	if x != nil {
+		return x.ProtectedVersion
+	}
+	return 0
+}
+
+func (x *VolumeView) GetProtectedMs() int64 {
+	if x != nil {
+		return x.ProtectedMs
+	}
+	return 0
+}
+
 type ResizeVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`   // Name or ID.
@@ -1361,6 +1516,144 @@ func (x *ResizeVolumeRequest) GetLimitBytes() int64 {
 	return 0
 }
 
+type SaveVolumeRequest struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Name       string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                // Name or ID.
+	Queue      string                 `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`                              // The queue in which to look up the name.
+	IntervalMs int64                  `protobuf:"varint,3,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"` // If positive, also set the time between the versions of the volume.
+	// If positive, make no new request, and return the progress of this request from an earlier response.
+	Request       uint64 `protobuf:"varint,4,opt,name=request,proto3" json:"request,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveVolumeRequest) Reset() {
+	*x = SaveVolumeRequest{}
+	mi := &file_llmos_v1_volume_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveVolumeRequest) ProtoMessage() {}
+
+func (x *SaveVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_volume_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveVolumeRequest.ProtoReflect.Descriptor instead.
+func (*SaveVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *SaveVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SaveVolumeRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *SaveVolumeRequest) GetIntervalMs() int64 {
+	if x != nil {
+		return x.IntervalMs
+	}
+	return 0
+}
+
+func (x *SaveVolumeRequest) GetRequest() uint64 {
+	if x != nil {
+		return x.Request
+	}
+	return 0
+}
+
+type SaveVolumeResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Request uint64                 `protobuf:"varint,1,opt,name=request,proto3" json:"request,omitempty"` // Number of the request.
+	// The version that has the files as of the request or later. Unset until done, and for an empty volume.
+	Version       uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	Done          bool   `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`    // True once that version has its copies.
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"` // What the request waits for, unless done.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SaveVolumeResponse) Reset() {
+	*x = SaveVolumeResponse{}
+	mi := &file_llmos_v1_volume_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SaveVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SaveVolumeResponse) ProtoMessage() {}
+
+func (x *SaveVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_volume_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SaveVolumeResponse.ProtoReflect.Descriptor instead.
+func (*SaveVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *SaveVolumeResponse) GetRequest() uint64 {
+	if x != nil {
+		return x.Request
+	}
+	return 0
+}
+
+func (x *SaveVolumeResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *SaveVolumeResponse) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *SaveVolumeResponse) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type RecoverVolumeRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`        // Name or ID.
@@ -1374,7 +1667,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[15]
+	mi := &file_llmos_v1_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1679,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[15]
+	mi := &file_llmos_v1_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1692,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RecoverVolumeRequest) GetName() string {
@@ -1440,7 +1733,7 @@ type RecoverVolumeResponse struct {
 
 func (x *RecoverVolumeResponse) Reset() {
 	*x = RecoverVolumeResponse{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[16]
+	mi := &file_llmos_v1_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1745,7 @@ func (x *RecoverVolumeResponse) String() string {
 func (*RecoverVolumeResponse) ProtoMessage() {}
 
 func (x *RecoverVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[16]
+	mi := &file_llmos_v1_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1758,7 @@ func (x *RecoverVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RecoverVolumeResponse) GetPlan() *VolumeRecovery {
@@ -1493,7 +1786,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[17]
+	mi := &file_llmos_v1_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +1798,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[17]
+	mi := &file_llmos_v1_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +1811,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RemoveVolumeRequest) GetName() string {
@@ -1551,7 +1844,7 @@ type RemoveVolumeResponse struct {
 
 func (x *RemoveVolumeResponse) Reset() {
 	*x = RemoveVolumeResponse{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[18]
+	mi := &file_llmos_v1_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1563,7 +1856,7 @@ func (x *RemoveVolumeResponse) String() string {
 func (*RemoveVolumeResponse) ProtoMessage() {}
 
 func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[18]
+	mi := &file_llmos_v1_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1576,7 +1869,7 @@ func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveVolumeResponse) GetIndex() uint64 {
@@ -1590,15 +1883,7 @@ var File_llmos_v1_volume_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/volume.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/types.proto\"\xbb\x01\n" +
-	"\x10VolumeDefinition\x12\x15\n" +
-	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x19\n" +
-	"\x04name\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
-	"\x05queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1b\n" +
-	"\x05owner\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05owner\x12\x1a\n" +
-	"\bpersonal\x18\x05 \x01(\bR\bpersonal\x12\x1f\n" +
-	"\vlimit_bytes\x18\x06 \x01(\x03R\n" +
-	"limitBytes\"\x94\x03\n" +
+	"\x15llmos/v1/volume.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\x1a\x1bllmos/v1/volume_state.proto\"\x97\x05\n" +
 	"\x06Volume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -1617,13 +1902,20 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"generation\x18\n" +
 	" \x01(\x04R\n" +
 	"generation\x12/\n" +
-	"\tworkspace\x18\v \x01(\v2\x11.llmos.v1.JobSpecR\tworkspace\"\x8d\x01\n" +
+	"\tworkspace\x18\v \x01(\v2\x11.llmos.v1.JobSpecR\tworkspace\x12'\n" +
+	"\flast_version\x18\f \x01(\x04B\x04\xc0\xf3\x18\vR\vlastVersion\x12.\n" +
+	"\x10save_interval_ms\x18\r \x01(\x03B\x04\xc0\xf3\x18\vR\x0esaveIntervalMs\x12-\n" +
+	"\x0fsaves_requested\x18\x0e \x01(\x04B\x04\xc0\xf3\x18\vR\x0esavesRequested\x12+\n" +
+	"\x0esaves_answered\x18\x0f \x01(\x04B\x04\xc0\xf3\x18\vR\rsavesAnswered\x12#\n" +
+	"\n" +
+	"save_error\x18\x10 \x01(\tB\x04\xc0\xf3\x18\vR\tsaveError\x12'\n" +
+	"\fneeds_repair\x18\x11 \x01(\bB\x04\xc0\xf3\x18\vR\vneedsRepair\"\x8d\x01\n" +
 	"\fVolumeWriter\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x19\n" +
 	"\bsince_ms\x18\x03 \x01(\x03R\asinceMs\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x12\x1c\n" +
-	"\tcontinued\x18\x05 \x01(\bR\tcontinued\"\x94\x02\n" +
+	"\tcontinued\x18\x05 \x01(\bR\tcontinued\"\xc6\x02\n" +
 	"\fChangeVolume\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12-\n" +
@@ -1632,8 +1924,13 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"limitBytes\x124\n" +
 	"\arecover\x18\x05 \x01(\v2\x18.llmos.v1.VolumeRecoveryH\x00R\arecover\x12'\n" +
 	"\x0eremove_version\x18\x06 \x01(\x04H\x00R\rremoveVersion\x12\x18\n" +
-	"\x06remove\x18\a \x01(\bH\x00R\x06removeB\b\n" +
-	"\x06change\"|\n" +
+	"\x06remove\x18\a \x01(\bH\x00R\x06remove\x120\n" +
+	"\x04save\x18\b \x01(\v2\x14.llmos.v1.VolumeSaveB\x04\xc0\xf3\x18\vH\x00R\x04saveB\b\n" +
+	"\x06change\"-\n" +
+	"\n" +
+	"VolumeSave\x12\x1f\n" +
+	"\vinterval_ms\x18\x01 \x01(\x03R\n" +
+	"intervalMs\"|\n" +
 	"\tNewVolume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -1643,7 +1940,7 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1b\n" +
 	"\tstored_ms\x18\x03 \x01(\x03R\bstoredMs\x12)\n" +
-	"\x10discards_changes\x18\x04 \x01(\bR\x0fdiscardsChanges\"\xf0\x01\n" +
+	"\x10discards_changes\x18\x04 \x01(\bR\x0fdiscardsChanges\"\x96\x04\n" +
 	"\fVolumeReport\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -1653,24 +1950,42 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\aoutcome\x18\x04 \x01(\x0e2\x17.llmos.v1.VolumeOutcomeR\aoutcome\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x05 \x01(\x03R\tusedBytes\x12\x1c\n" +
-	"\x05error\x18\x06 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05error\"\x8c\x01\n" +
+	"\x05error\x18\x06 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05error\x12 \n" +
+	"\bsequence\x18\a \x01(\x04B\x04\xc0\xf3\x18\vR\bsequence\x12\x1e\n" +
+	"\aunclean\x18\b \x01(\bB\x04\xc0\xf3\x18\vR\aunclean\x12%\n" +
+	"\vadded_bytes\x18\t \x01(\x03B\x04\xc0\xf3\x18\vR\n" +
+	"addedBytes\x12-\n" +
+	"\x0frewritten_bytes\x18\n" +
+	" \x01(\x03B\x04\xc0\xf3\x18\vR\x0erewrittenBytes\x12\x1b\n" +
+	"\x06age_ms\x18\v \x01(\x03B\x04\xc0\xf3\x18\vR\x05ageMs\x12'\n" +
+	"\fsave_request\x18\f \x01(\x04B\x04\xc0\xf3\x18\vR\vsaveRequest\x12$\n" +
+	"\n" +
+	"generation\x18\r \x01(\x04B\x04\xc0\xf3\x18\vR\n" +
+	"generation\x12 \n" +
+	"\brecorded\x18\x0e \x01(\bB\x04\xc0\xf3\x18\vR\brecorded\"\x8c\x01\n" +
 	"\fReportVolume\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
 	"\x06report\x18\x02 \x01(\v2\x16.llmos.v1.VolumeReportR\x06report\x123\n" +
-	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\"s\n" +
+	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\"\x98\x01\n" +
 	"\fVolumeOrders\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12-\n" +
-	"\x06orders\x18\x03 \x03(\v2\x15.llmos.v1.VolumeOrderR\x06orders\"\xad\x01\n" +
+	"\x06orders\x18\x03 \x03(\v2\x15.llmos.v1.VolumeOrderR\x06orders\x12#\n" +
+	"\rstate_version\x18\x04 \x01(\rR\fstateVersion\"\xec\x02\n" +
 	"\vVolumeOrder\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
 	"definition\x12\x14\n" +
 	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\"\n" +
 	"\rended_task_id\x18\x03 \x01(\tR\vendedTaskId\x12(\n" +
-	"\x10may_have_changes\x18\x04 \x01(\bR\x0emayHaveChanges\"\xda\x01\n" +
+	"\x10may_have_changes\x18\x04 \x01(\bR\x0emayHaveChanges\x12(\n" +
+	"\x10save_interval_ms\x18\x05 \x01(\x03R\x0esaveIntervalMs\x12!\n" +
+	"\fsave_request\x18\x06 \x01(\x04R\vsaveRequest\x12'\n" +
+	"\x0fmanifest_sha256\x18\a \x01(\fR\x0emanifestSha256\x12$\n" +
+	"\x0ehas_save_error\x18\b \x01(\bR\fhasSaveError\x12!\n" +
+	"\fneeds_repair\x18\t \x01(\bR\vneedsRepair\"\xda\x01\n" +
 	"\x13CreateVolumeRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1a\n" +
@@ -1687,7 +2002,7 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x13ListVolumesResponse\x12.\n" +
 	"\avolumes\x18\x01 \x03(\v2\x14.llmos.v1.VolumeViewR\avolumes\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x89\x02\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xd9\x02\n" +
 	"\n" +
 	"VolumeView\x12(\n" +
 	"\x06volume\x18\x01 \x01(\v2\x10.llmos.v1.VolumeR\x06volume\x12.\n" +
@@ -1697,12 +2012,25 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\tnode_name\x18\x05 \x01(\tR\bnodeName\x125\n" +
 	"\bversions\x18\x06 \x03(\v2\x19.llmos.v1.ArtifactVersionR\bversions\x12\x1d\n" +
 	"\n" +
-	"owner_name\x18\a \x01(\tR\townerName\"n\n" +
+	"owner_name\x18\a \x01(\tR\townerName\x12+\n" +
+	"\x11protected_version\x18\b \x01(\x04R\x10protectedVersion\x12!\n" +
+	"\fprotected_ms\x18\t \x01(\x03R\vprotectedMs\"n\n" +
 	"\x13ResizeVolumeRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1f\n" +
 	"\vlimit_bytes\x18\x03 \x01(\x03R\n" +
-	"limitBytes\"\x9c\x01\n" +
+	"limitBytes\"\x86\x01\n" +
+	"\x11SaveVolumeRequest\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
+	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1f\n" +
+	"\vinterval_ms\x18\x03 \x01(\x03R\n" +
+	"intervalMs\x12\x18\n" +
+	"\arequest\x18\x04 \x01(\x04R\arequest\"t\n" +
+	"\x12SaveVolumeResponse\x12\x18\n" +
+	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
+	"\x04done\x18\x03 \x01(\bR\x04done\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x9c\x01\n" +
 	"\x14RecoverVolumeRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x18\n" +
@@ -1716,14 +2044,15 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\",\n" +
 	"\x14RemoveVolumeResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index*\xb8\x01\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index*\xd4\x01\n" +
 	"\rVolumeOutcome\x12\x1e\n" +
 	"\x1aVOLUME_OUTCOME_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15VOLUME_OUTCOME_STORED\x10\x01\x12\x19\n" +
 	"\x15VOLUME_OUTCOME_UNUSED\x10\x02\x12\x19\n" +
 	"\x15VOLUME_OUTCOME_FAILED\x10\x03\x12\x19\n" +
 	"\x15VOLUME_OUTCOME_IN_USE\x10\x04\x12\x1b\n" +
-	"\x17VOLUME_OUTCOME_RECORDED\x10\x05*\xec\x01\n" +
+	"\x17VOLUME_OUTCOME_RECORDED\x10\x05\x12\x1a\n" +
+	"\x16VOLUME_OUTCOME_OFFERED\x10\x06*\xec\x01\n" +
 	"\fVolumeStatus\x12\x1d\n" +
 	"\x19VOLUME_STATUS_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12VOLUME_STATUS_IDLE\x10\x01\x12\x18\n" +
@@ -1747,14 +2076,14 @@ func file_llmos_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_llmos_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_llmos_v1_volume_proto_goTypes = []any{
 	(VolumeOutcome)(0),            // 0: llmos.v1.VolumeOutcome
 	(VolumeStatus)(0),             // 1: llmos.v1.VolumeStatus
-	(*VolumeDefinition)(nil),      // 2: llmos.v1.VolumeDefinition
-	(*Volume)(nil),                // 3: llmos.v1.Volume
-	(*VolumeWriter)(nil),          // 4: llmos.v1.VolumeWriter
-	(*ChangeVolume)(nil),          // 5: llmos.v1.ChangeVolume
+	(*Volume)(nil),                // 2: llmos.v1.Volume
+	(*VolumeWriter)(nil),          // 3: llmos.v1.VolumeWriter
+	(*ChangeVolume)(nil),          // 4: llmos.v1.ChangeVolume
+	(*VolumeSave)(nil),            // 5: llmos.v1.VolumeSave
 	(*NewVolume)(nil),             // 6: llmos.v1.NewVolume
 	(*VolumeRecovery)(nil),        // 7: llmos.v1.VolumeRecovery
 	(*VolumeReport)(nil),          // 8: llmos.v1.VolumeReport
@@ -1766,39 +2095,43 @@ var file_llmos_v1_volume_proto_goTypes = []any{
 	(*ListVolumesResponse)(nil),   // 14: llmos.v1.ListVolumesResponse
 	(*VolumeView)(nil),            // 15: llmos.v1.VolumeView
 	(*ResizeVolumeRequest)(nil),   // 16: llmos.v1.ResizeVolumeRequest
-	(*RecoverVolumeRequest)(nil),  // 17: llmos.v1.RecoverVolumeRequest
-	(*RecoverVolumeResponse)(nil), // 18: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeRequest)(nil),   // 19: llmos.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil),  // 20: llmos.v1.RemoveVolumeResponse
-	(*JobSpec)(nil),               // 21: llmos.v1.JobSpec
-	(*ArtifactVersion)(nil),       // 22: llmos.v1.ArtifactVersion
+	(*SaveVolumeRequest)(nil),     // 17: llmos.v1.SaveVolumeRequest
+	(*SaveVolumeResponse)(nil),    // 18: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeRequest)(nil),  // 19: llmos.v1.RecoverVolumeRequest
+	(*RecoverVolumeResponse)(nil), // 20: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeRequest)(nil),   // 21: llmos.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil),  // 22: llmos.v1.RemoveVolumeResponse
+	(*VolumeDefinition)(nil),      // 23: llmos.v1.VolumeDefinition
+	(*JobSpec)(nil),               // 24: llmos.v1.JobSpec
+	(*ArtifactVersion)(nil),       // 25: llmos.v1.ArtifactVersion
 }
 var file_llmos_v1_volume_proto_depIdxs = []int32{
-	2,  // 0: llmos.v1.Volume.definition:type_name -> llmos.v1.VolumeDefinition
-	4,  // 1: llmos.v1.Volume.writer:type_name -> llmos.v1.VolumeWriter
-	21, // 2: llmos.v1.Volume.workspace:type_name -> llmos.v1.JobSpec
+	23, // 0: llmos.v1.Volume.definition:type_name -> llmos.v1.VolumeDefinition
+	3,  // 1: llmos.v1.Volume.writer:type_name -> llmos.v1.VolumeWriter
+	24, // 2: llmos.v1.Volume.workspace:type_name -> llmos.v1.JobSpec
 	6,  // 3: llmos.v1.ChangeVolume.create:type_name -> llmos.v1.NewVolume
 	7,  // 4: llmos.v1.ChangeVolume.recover:type_name -> llmos.v1.VolumeRecovery
-	2,  // 5: llmos.v1.NewVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	22, // 6: llmos.v1.NewVolume.content:type_name -> llmos.v1.ArtifactVersion
-	2,  // 7: llmos.v1.VolumeReport.definition:type_name -> llmos.v1.VolumeDefinition
-	0,  // 8: llmos.v1.VolumeReport.outcome:type_name -> llmos.v1.VolumeOutcome
-	8,  // 9: llmos.v1.ReportVolume.report:type_name -> llmos.v1.VolumeReport
-	22, // 10: llmos.v1.ReportVolume.content:type_name -> llmos.v1.ArtifactVersion
-	11, // 11: llmos.v1.VolumeOrders.orders:type_name -> llmos.v1.VolumeOrder
-	2,  // 12: llmos.v1.VolumeOrder.definition:type_name -> llmos.v1.VolumeDefinition
-	15, // 13: llmos.v1.ListVolumesResponse.volumes:type_name -> llmos.v1.VolumeView
-	3,  // 14: llmos.v1.VolumeView.volume:type_name -> llmos.v1.Volume
-	1,  // 15: llmos.v1.VolumeView.status:type_name -> llmos.v1.VolumeStatus
-	22, // 16: llmos.v1.VolumeView.versions:type_name -> llmos.v1.ArtifactVersion
-	7,  // 17: llmos.v1.RecoverVolumeRequest.confirm:type_name -> llmos.v1.VolumeRecovery
-	7,  // 18: llmos.v1.RecoverVolumeResponse.plan:type_name -> llmos.v1.VolumeRecovery
-	15, // 19: llmos.v1.RecoverVolumeResponse.volume:type_name -> llmos.v1.VolumeView
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	5,  // 5: llmos.v1.ChangeVolume.save:type_name -> llmos.v1.VolumeSave
+	23, // 6: llmos.v1.NewVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	25, // 7: llmos.v1.NewVolume.content:type_name -> llmos.v1.ArtifactVersion
+	23, // 8: llmos.v1.VolumeReport.definition:type_name -> llmos.v1.VolumeDefinition
+	0,  // 9: llmos.v1.VolumeReport.outcome:type_name -> llmos.v1.VolumeOutcome
+	8,  // 10: llmos.v1.ReportVolume.report:type_name -> llmos.v1.VolumeReport
+	25, // 11: llmos.v1.ReportVolume.content:type_name -> llmos.v1.ArtifactVersion
+	11, // 12: llmos.v1.VolumeOrders.orders:type_name -> llmos.v1.VolumeOrder
+	23, // 13: llmos.v1.VolumeOrder.definition:type_name -> llmos.v1.VolumeDefinition
+	15, // 14: llmos.v1.ListVolumesResponse.volumes:type_name -> llmos.v1.VolumeView
+	2,  // 15: llmos.v1.VolumeView.volume:type_name -> llmos.v1.Volume
+	1,  // 16: llmos.v1.VolumeView.status:type_name -> llmos.v1.VolumeStatus
+	25, // 17: llmos.v1.VolumeView.versions:type_name -> llmos.v1.ArtifactVersion
+	7,  // 18: llmos.v1.RecoverVolumeRequest.confirm:type_name -> llmos.v1.VolumeRecovery
+	7,  // 19: llmos.v1.RecoverVolumeResponse.plan:type_name -> llmos.v1.VolumeRecovery
+	15, // 20: llmos.v1.RecoverVolumeResponse.volume:type_name -> llmos.v1.VolumeView
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_volume_proto_init() }
@@ -1808,13 +2141,16 @@ func file_llmos_v1_volume_proto_init() {
 	}
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_limits_proto_init()
+	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
-	file_llmos_v1_volume_proto_msgTypes[3].OneofWrappers = []any{
+	file_llmos_v1_volume_state_proto_init()
+	file_llmos_v1_volume_proto_msgTypes[2].OneofWrappers = []any{
 		(*ChangeVolume_Create)(nil),
 		(*ChangeVolume_LimitBytes)(nil),
 		(*ChangeVolume_Recover)(nil),
 		(*ChangeVolume_RemoveVersion)(nil),
 		(*ChangeVolume_Remove)(nil),
+		(*ChangeVolume_Save)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1822,7 +2158,7 @@ func file_llmos_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_volume_proto_rawDesc), len(file_llmos_v1_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

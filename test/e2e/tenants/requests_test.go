@@ -68,6 +68,7 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 		"CreateVolume":  &pb.CreateVolumeRequest{Name: "seeded", Queue: "red", NodeId: node, ManifestSha256: make([]byte, 32)},
 		"ListVolumes":   &pb.ListVolumesRequest{},
 		"ResizeVolume":  &pb.ResizeVolumeRequest{Name: "own", LimitBytes: 1 << 30},
+		"SaveVolume":    &pb.SaveVolumeRequest{Name: "own"},
 		"RecoverVolume": &pb.RecoverVolumeRequest{Name: "own"},
 		"RemoveVolume":  &pb.RemoveVolumeRequest{Name: "scratch"},
 
