@@ -89,6 +89,7 @@ type Provenance struct {
 	User       string `json:"user"`
 	Source     string `json:"source"`
 	Copies     int32  `json:"copies"`
+	Volume     string `json:"volume,omitempty"` // a pb.VolumeProvenance in hexadecimal
 }
 
 // These errors are aliases of errors in package chunk. Test for them with errors.Is.

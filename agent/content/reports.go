@@ -67,14 +67,26 @@ func decodeTree(encoded checkpoint.EncodedTree) *pb.CheckpointTree {
 }
 
 func provenanceFromProto(p *pb.ArtifactProvenance) checkpoint.Provenance {
-	return checkpoint.Provenance{Generation: p.GetGeneration(), Owner: p.GetOwner(), Queue: p.GetQueue(), User: p.GetUser(), Source: p.GetSource(), Copies: p.GetCopies()}
+	from := checkpoint.Provenance{Generation: p.GetGeneration(), Owner: p.GetOwner(), Queue: p.GetQueue(), User: p.GetUser(),
+		Source: p.GetSource(), Copies: p.GetCopies()}
+	if p.GetVolume() != nil {
+		encoded, _ := proto.Marshal(p.Volume) // the message was decoded from the same format
+		from.Volume = hex.EncodeToString(encoded)
+	}
+	return from
 }
 
 func provenanceToProto(p checkpoint.Provenance) *pb.ArtifactProvenance {
 	if p.Generation == 0 {
 		return nil
 	}
-	return &pb.ArtifactProvenance{Generation: p.Generation, Owner: p.Owner, Queue: p.Queue, User: p.User, Source: p.Source, Copies: p.Copies}
+	from := &pb.ArtifactProvenance{Generation: p.Generation, Owner: p.Owner, Queue: p.Queue, User: p.User, Source: p.Source,
+		Copies: p.Copies}
+	if encoded, _ := hex.DecodeString(p.Volume); len(encoded) > 0 {
+		from.Volume = &pb.VolumeProvenance{}
+		_ = proto.Unmarshal(encoded, from.Volume) // the servers reject a damaged description
+	}
+	return from
 }
 
 // refToProto converts a Ref to the record that the servers store.

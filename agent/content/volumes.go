@@ -50,10 +50,11 @@ func (mgr *Manager) StageWritableCopy(ctx context.Context, in *pb.AssignedInput,
 	return mgr.stageInputWithRetry(ctx, in, inputStaging{dir: dir, uid: uid, gid: gid})
 }
 
-// volumeReportKey identifies the report about one lease. The key has the form of a task's output, so the
+// volumeReportKey identifies a report about a directory. The key has the form of a task's output, so the
 // node never reports the content as a replica.
 func volumeReportKey(report *pb.VolumeReport) checkpoint.Key {
-	return checkpoint.Key{Artifact: taskconventions.VolumeArtifact(report.GetDefinition().GetId()), Job: "volume", Epoch: report.GetLease()}
+	artifact := taskconventions.VolumeArtifact(report.GetDefinition().GetId())
+	return checkpoint.Key{Artifact: artifact, Job: "volume", Epoch: report.GetLease(), Step: int64(report.GetSequence())}
 }
 
 // ReportVolume queues a report that has no content. proof comes from the task's assignment.
@@ -75,10 +76,24 @@ func (mgr *Manager) ReportVolumeFiles(ctx context.Context, report *pb.VolumeRepo
 	wire.Proof = proof
 	mgr.send(&pb.CheckpointReport{Volume: report, Checkpoint: wire})
 	if !ack.wait(ctx) {
+		mgr.Store.RemoveRefKeepContent(ref.Key) // a later report can replace this one, which then gets no answer
+		mgr.acks.markLost(ref.Key)
 		return errors.Join(errors.New("the stored copy was lost"), ctx.Err())
 	}
 	if mgr.acks.isUnknown(ack) {
 		return errors.New("the servers did not accept the files")
 	}
 	return nil
+}
+
+// OfferVolume reports whether the servers let the node delete a directory without storing it first. digest
+// identifies the content that the directory last equaled, and may be empty.
+func (mgr *Manager) OfferVolume(ctx context.Context, report *pb.VolumeReport, digest []byte) (mayDelete bool) {
+	ref := checkpoint.Ref{Key: volumeReportKey(report)}
+	ref.Job = "volume-offer"
+	copy(ref.Digest[:], digest)
+	ack := mgr.acks.expectAck(ref.Key)
+	defer mgr.acks.markLost(ref.Key)
+	mgr.send(&pb.CheckpointReport{Volume: report, Checkpoint: refToProto(ref)})
+	return ack.wait(ctx) && !mgr.acks.isUnknown(ack)
 }

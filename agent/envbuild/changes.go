@@ -178,7 +178,7 @@ func (c *Changes) CopyTo(ctx context.Context, dest string) error {
 		return err
 	}
 	for _, p := range c.pieces {
-		if _, err := p.WriteFile(c.root, dest); err != nil || ctx.Err() != nil {
+		if _, err := p.WriteFile(ctx, dirarchive.Files{Root: c.root}, filepath.Join(dest, p.Name)); err != nil || ctx.Err() != nil {
 			return errors.Join(err, ctx.Err())
 		}
 	}

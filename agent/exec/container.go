@@ -89,9 +89,11 @@ func (s *shim) executeContainer() Exit {
 		}
 		go s.enforceDiskLimit(k.exited, dirs, func() []int { return nil })
 	}
-	s.enforceVolumeLimits(k.exited)
+	s.enforceVolumeLimits(k.exited, id.PID, func() []*stop.Process { return k.listProcesses(unix.SIGTERM) }, k.signalProcess)
 	go k.awaitExit()
+	stopPauses := s.startPauseServer(k.pause)
 	o = k.supervise(o)
+	stopPauses()
 	k.copyOutResults(o)
 	return s.finalizeExit(id, o, k.exit)
 }

@@ -31,11 +31,13 @@ func (t *containerTask) handleExec(c *net.UnixConn, request execWireRequest, fil
 	if size, ok := terminalSize(files[0]); request.Terminal && ok {
 		e.ConsoleSize = &size
 	}
+	t.shim.pauseMu.RLock()
 	id, err := t.client.CreateExec(ctx, t.id, e)
 	var stream *docker.Stream
 	if err == nil {
 		stream, err = t.client.StartExec(ctx, id, request.Terminal)
 	}
+	t.shim.pauseMu.RUnlock()
 	if err != nil {
 		spec := t.shim.spec
 		spec.Command = request.Command

@@ -169,7 +169,9 @@ func (s *shim) handleExec(c *net.UnixConn) {
 		return
 	}
 	ended := make(chan unix.WaitStatus, 1)
+	s.pauseMu.RLock()
 	pid, err := s.tree.startExec(ended, func() (int, error) { return s.forkThread.startExec(l, files, request.Terminal) })
+	s.pauseMu.RUnlock()
 	if err != nil {
 		startErr := forkStartError(err, spec, l)
 		writeExecResponse(c, execWireResponse{Error: startErr.reason, Code: startErr.code})

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -122,6 +123,11 @@ type shim struct {
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
 	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
 
+	// pauseMu is locked during a pause, and read-locked while an exec command starts. A fork into a frozen
+	// cgroup would block the thread, and with it the garbage collector and the end of the pause.
+	pauseMu     sync.RWMutex
+	volumeBytes []int64 // the size up to which each volume may grow
+
 	steps             stepThread
 	hasStepContainers atomic.Bool // the shim has a thread and possibly a pull that belong to the task
 
@@ -228,6 +234,7 @@ func (s *shim) executeTask() Exit {
 		}
 		defer stopForwarding()
 	}
+	s.setVolumeAllowances()
 	if s.spec.Image != "" && s.spec.ApptainerPath == "" {
 		return s.executeContainer()
 	}
@@ -265,7 +272,7 @@ func (s *shim) executeTask() Exit {
 	if len(s.spec.Volumes) > 0 {
 		done := make(chan struct{})
 		defer close(done)
-		s.enforceVolumeLimits(done)
+		s.enforceVolumeLimits(done, id.PID, listChildProcesses, signalProcess)
 	}
 	if s.spec.MemoryBytes == 0 && s.spec.FallbackMemoryLimit > 0 {
 		done := make(chan struct{})
@@ -273,7 +280,9 @@ func (s *shim) executeTask() Exit {
 		go s.killOnOOM(done)
 	}
 	go func() { defer close(left); s.forkThread.leaveCgroup() }()
+	stopPauses := s.startPauseServer(s.pauseProcesses)
 	o := s.supervise()
+	stopPauses()
 	return s.finalizeExit(id, o, s.describeExit(s.tree.status))
 }
 

@@ -160,5 +160,7 @@ func (t *stepThread) start(s *shim, l launchConfig, stderr *os.File, ended chan<
 		}
 		t.thread = f
 	}
+	s.pauseMu.RLock()
+	defer s.pauseMu.RUnlock()
 	return s.tree.startMember(ended, func() (int, error) { return t.thread.startExec(l, []*os.File{null, null, stderr}, false) })
 }

@@ -267,7 +267,7 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 			e.AmendReason(e.Reason + ": " + fatal)
 		}
 	}
-	s.failIfVolumeIsFull(&e)
+	s.finishVolumes(&e)
 	return e
 }
 

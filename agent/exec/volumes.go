@@ -10,13 +10,13 @@ import (
 	"strconv"
 	"syscall"
 
-	"llmos/agent/exec/diskusage"
+	"golang.org/x/sys/unix"
+
 	"llmos/agent/exec/sandbox"
 	"llmos/proto/taskconventions"
-	"llmos/proto/util/humanize"
 )
 
-// This file gives a task its volumes, and enforces their size limits.
+// This file gives a task its volumes, and writes them to the disk when the task ends.
 
 // Volume is a directory of the node that outlives the task.
 type Volume struct {
@@ -25,6 +25,8 @@ type Volume struct {
 	Root       string `json:"root"`
 	LimitBytes int64  `json:"limit_bytes"`
 	IsMounted  bool   `json:"mounted,omitempty"` // the task finds Dir at StableVolumeDir
+	IsHome     bool   `json:"home,omitempty"`    // the volume is a workspace
+	MayBeFull  bool   `json:"may_be_full,omitempty"`
 }
 
 // Dir returns the host path of the directory that the task gets.
@@ -132,43 +134,47 @@ func chownEntries(dir string, dirOwner uint32, user *syscall.Credential) error {
 	return nil
 }
 
-// enforceVolumeLimits fails the task once one of its volumes exceeds its size limit. The files stay.
-func (s *shim) enforceVolumeLimits(done <-chan struct{}) {
-	for _, v := range s.spec.Volumes {
-		go scanDiskUntil(done, func() (left int64) {
-			left, reason := v.measure()
-			if reason != "" {
-				s.handleRequest(controlRequest{Op: opFail, Reason: reason})
-			}
-			return left
-		})
-	}
-}
-
-// measure returns the remaining bytes of v, and the reason for which the task must fail, if any.
-func (v Volume) measure() (left int64, failure string) {
-	used, err := diskusage.AllocatedBytes([]string{v.Root}, nil)
-	switch {
-	case errors.Is(err, diskusage.ErrTooDeep):
-		failure = fmt.Sprintf("volume %s is nested more than %d levels deep, so its size cannot be measured", v.Name, diskusage.MaxDepth)
-	case used > v.LimitBytes:
-		failure = fmt.Sprintf("volume %s exceeded its size limit of %s; its files are kept; "+
-			"to raise the limit, run: llmos volume resize %[1]s SIZE",
-			v.Name, humanize.LimitBytes(v.LimitBytes))
-	}
-	return v.LimitBytes - used, failure
-}
-
-// failIfVolumeIsFull fails a task that has succeeded before a scan could notice a full volume.
-func (s *shim) failIfVolumeIsFull(e *Exit) {
-	for _, v := range s.spec.Volumes {
-		if e.State != Succeeded {
-			return
+// finishVolumes writes the volumes of an ended task to the disk. It fails a task that has succeeded if that is
+// impossible, or if the task has exceeded a limit before a scan could notice it.
+func (s *shim) finishVolumes(e *Exit) {
+	for i, v := range s.spec.Volumes {
+		failure := ""
+		if err := v.sync(s.spec.TaskID); err != nil {
+			failure = fmt.Sprintf("cannot write volume %s to the disk of node %s: %v", v.Name, s.spec.NodeName, err)
+		} else if e.State == Succeeded {
+			_, failure = v.measure(s.volumeBytes[i])
 		}
-		if _, failure := v.measure(); failure != "" {
+		if failure != "" && e.State == Succeeded {
 			e.State = Failed
 			e.Code = 1
 			e.Reason = failure
 		}
 	}
+}
+
+func syncedLink(root string) string { return filepath.Join(filepath.Dir(root), "synced") }
+
+// sync writes the files to the disk, and records that a crash can no longer damage the work of the task.
+func (v Volume) sync(taskID string) error {
+	root, err := os.Open(v.Root)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := unix.Syncfs(int(root.Fd())); err != nil {
+		return err
+	}
+	// A short link needs no free block. Without the link, the files only count as unclean after a crash.
+	_ = os.Remove(syncedLink(v.Root))
+	if os.Symlink(taskID, syncedLink(v.Root)) == nil {
+		_ = syncFileAndDir(filepath.Dir(v.Root), ".")
+	}
+	return nil
+}
+
+// IsVolumeSynced reports whether the given task has ended, and its changes below root were then written to
+// the disk.
+func IsVolumeSynced(root, taskID string) bool {
+	last, err := os.Readlink(syncedLink(root))
+	return err == nil && last == taskID
 }

@@ -21,10 +21,12 @@ func VolumeRoot(volumeDir string) string { return filepath.Join(volumeDir, "file
 func (s Site) Volume(a *pb.Assignment, i int) exec.Volume {
 	d := a.Volumes[i].GetDefinition()
 	return exec.Volume{
-		Name:       d.GetName(),
+		Name:       a.GetRole().GetVolumes()[i].GetName(), // a restore can rename the volume
 		Root:       VolumeRoot(filepath.Join(s.VolumesDir(), d.GetId())),
 		LimitBytes: d.GetLimitBytes(),
 		IsMounted:  s.CanMountWorkdir || RunsInContainer(a),
+		IsHome:     i == 0 && ProjectInVolume(a) != "",
+		MayBeFull:  a.Volumes[i].UsedBytes > d.GetLimitBytes()/4*3, // the size depends on the file system
 	}
 }
 

@@ -7,11 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"path"
 	"path/filepath"
 	"syscall"
+	"time"
 
-	"llmos/agent/exec/procfs"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
@@ -20,142 +19,117 @@ import (
 
 // This file converts between a directory and stored content.
 
-// stamps lists the pieces of stored content that still equal the directory's files.
+// stamps describes the stored content that a directory last equaled.
 type stamps struct {
-	Digest []byte            `json:"digest"`
-	Pieces map[string]string `json:"pieces"` // dirarchive.Piece.Stamp by dirarchive.PieceKey
+	Digest []byte `json:"digest"`
+	// Pieces has a dirarchive.Piece.Stamp for each dirarchive.PieceKey. While a piece has that stamp, the
+	// stored piece equals the files. An empty stamp proves nothing.
+	Pieces map[string]string `json:"pieces"`
+	// Added has the disk space of the pieces that the preceding content lacks.
+	Added          map[string]int64 `json:"added,omitempty"`
+	UsedBytes      int64            `json:"used_bytes,omitempty"`
+	RewrittenBytes int64            `json:"rewritten_bytes,omitempty"` // see pb.VolumeState
 }
 
-// trustedStamps returns the stamps that can show which files are unchanged. After a host crash, the disk can
-// have a file's new data with its old change time.
-func (d *directory) trustedStamps() stamps {
-	var s stamps
-	hasSurvivedBoot := d.record.IsStored || d.record.BootID == procfs.BootID()
-	if !hasSurvivedBoot || !chunk.HasReliableChangeTimes(d.path) || readJSON(filepath.Join(d.path, stampsFile), &s) != nil {
-		return stamps{}
+func (s *stamps) addedBytes() (sum int64) {
+	for _, bytes := range s.Added {
+		sum += bytes
 	}
-	return s
+	return sum
 }
 
-// walk divides the directory's files into pieces, and returns their stamps.
-func (d *directory) walk(ctx context.Context, visit func(*os.Root, *dirarchive.Piece) error) (map[string]string, error) {
+// storedFiles is a state of a directory in the node's store. The content is pinned for the caller.
+type storedFiles struct {
+	stamps
+	manifest *chunk.Manifest
+	takenAt  time.Time
+}
+
+// walk divides the directory's files into pieces. onChanged is nil unless a task is using them.
+func (d *directory) walk(ctx context.Context, onChanged func(), visit func(*os.Root, *dirarchive.Piece) error) error {
 	root, err := os.OpenRoot(d.root())
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer root.Close()
 	info, err := root.Lstat(taskconventions.VolumeDataDir)
 	if err != nil || !info.IsDir() { // a task that runs as the agent's user can do that
-		return nil, fmt.Errorf("the directory %s was deleted or replaced; create it again", filepath.Join(d.root(),
+		return fmt.Errorf("the directory %s was deleted or replaced; create it again", filepath.Join(d.root(),
 			taskconventions.VolumeDataDir))
 	}
-	pieces := map[string]string{}
-	options := dirarchive.WalkOptions{OwnerUID: int(info.Sys().(*syscall.Stat_t).Uid)}
-	return pieces, dirarchive.Walk(ctx, root, options, func(p *dirarchive.Piece) error {
-		pieces[dirarchive.PieceKey(p.Name)] = p.Stamp
-		return visit(root, p)
+	options := dirarchive.WalkOptions{OwnerUID: int(info.Sys().(*syscall.Stat_t).Uid), OnChanged: onChanged}
+	return dirarchive.Walk(ctx, root, options, func(p *dirarchive.Piece) error { return visit(root, p) })
+}
+
+// storeIdle stores a directory that no task is using. With verify, it also reads the stored pieces that it
+// would reuse, and replaces the damaged ones.
+func (d *directory) storeIdle(ctx context.Context, store *chunk.Store, verify bool) (*storedFiles, error) {
+	if err := d.noteCrash(); err != nil {
+		return nil, err
+	}
+	if digest, err := chunk.DigestFromBytes(d.record.Digest); verify && err == nil {
+		err = store.Verify(ctx, digest)
+		if err != nil && !errors.Is(err, chunk.ErrCorrupt) && !errors.Is(err, chunk.ErrNotFound) {
+			return nil, err
+		}
+	}
+	if !d.record.IsStored && !d.isSynced() {
+		if err := d.sync(); err != nil {
+			return nil, err
+		}
+	}
+	files, err := d.addToStore(ctx, store, func(c *capture) error { return c.copyIdle(ctx) })
+	if err != nil {
+		return nil, err
+	}
+	err = d.update(func(r *Record) {
+		r.IsRecorded = r.IsRecorded && bytes.Equal(r.Digest, files.Digest)
+		r.Digest = files.Digest
+		r.IsStored = true
+		r.Sequence++
 	})
+	if err != nil {
+		store.Unpin(files.manifest.Digest())
+		return nil, err
+	}
+	return files, nil
 }
 
-// archiver builds the stored content of one directory.
-type archiver struct {
-	store      *chunk.Store
-	dir        *directory
-	scratch    string
-	known      stamps
-	base       *chunk.Content         // the content that known describes; may be nil
-	basePieces map[string]chunk.Entry // by dirarchive.PieceKey
-	files      []chunk.TreeFile
+// storeInUse stores the state that a directory has at one instant, while its task runs.
+func (d *directory) storeInUse(ctx context.Context, store *chunk.Store, pause pauseFunc) (*storedFiles, error) {
+	return d.addToStore(ctx, store, func(c *capture) error { return c.copyInUse(ctx, pause) })
 }
 
-// addToStore stores the directory's files, and pins the content for the caller. It reads only the pieces
-// that have changed since the last stored version.
-func (d *directory) addToStore(ctx context.Context, store *chunk.Store) (*chunk.Manifest, error) {
-	scratch, err := d.newScratchDir()
+// addToStore stores the pieces that copyPieces has captured. It links the unchanged pieces from the content
+// that the directory last equaled.
+func (d *directory) addToStore(ctx context.Context, store *chunk.Store, copyPieces func(*capture) error) (*storedFiles, error) {
+	scratch, err := d.newScratchDir(captureDir)
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(scratch)
-	a := &archiver{store: store, dir: d, scratch: scratch, known: d.trustedStamps()}
-	if a.openBase(); a.base != nil {
-		defer a.base.Close()
+	var old stamps
+	if readJSON(filepath.Join(d.path, stampsFile), &old) != nil {
+		old = stamps{}
 	}
-	pieces, err := d.walk(ctx, a.addPiece)
+	c := newCapture(d, store, old)
+	defer c.close()
+	if err := copyPieces(c); err != nil {
+		return nil, err
+	}
+	manifest, err := c.commit(ctx)
 	if err != nil {
 		return nil, err
 	}
-	top, err := os.OpenRoot(d.path)
-	if err != nil {
+	files := &storedFiles{stamps: c.describe(manifest, old), manifest: manifest, takenAt: c.takenAt}
+	if bytes.Equal(old.Digest, files.Digest) && maps.Equal(old.Pieces, files.Pieces) {
+		return files, nil
+	}
+	if err := writeJSON(filepath.Join(d.path, stampsFile), files.stamps); err != nil {
+		store.Unpin(manifest.Digest())
 		return nil, err
 	}
-	defer top.Close()
-	m, err := store.AddTree(ctx, chunk.TreeSource{Name: taskconventions.VolumeContentName, Root: top, OwnerUID: -1, Files: a.files})
-	if err != nil {
-		return nil, err
-	}
-	if err := d.markStored(m.Digest(), a.known, pieces); err != nil {
-		store.Unpin(m.Digest())
-		return nil, err
-	}
-	return m, nil
-}
-
-func (a *archiver) openBase() {
-	digest, err := chunk.DigestFromBytes(a.known.Digest)
-	if err != nil {
-		return
-	}
-	if a.base, err = a.store.Open(digest); err != nil {
-		a.base = nil
-		return
-	}
-	a.basePieces = map[string]chunk.Entry{}
-	for _, e := range a.base.Manifest().Entries[1:] {
-		a.basePieces[dirarchive.PieceKey(path.Base(e.Path))] = e
-	}
-}
-
-func (a *archiver) addPiece(root *os.Root, p *dirarchive.Piece) (err error) {
-	key := dirarchive.PieceKey(p.Name)
-	file := chunk.TreeFile{Path: p.Name, Mode: 0o600}
-	earlier, exists := a.basePieces[key]
-	switch {
-	case exists && p.Stamp != "" && p.Stamp == a.known.Pieces[key] && a.base.HasFile(earlier.Path, earlier.Size):
-		file.Base = a.base
-		file.BasePath = earlier.Path
-		file.Size = earlier.Size
-	case p.DataPath != "":
-		file.SourcePath = path.Join(filepath.Base(a.dir.root()), p.DataPath)
-		file.Size = p.Size
-	default:
-		file.SourcePath = path.Join(scratchDir, p.Name)
-		file.HardLink = true
-		if file.Size, err = p.WriteFile(root, a.scratch); err != nil {
-			return err
-		}
-		if a.store.AvailableBytes() <= 0 { // other tasks need the rest of the disk
-			return fmt.Errorf("cannot archive the files: %w", chunk.ErrNoSpace)
-		}
-	}
-	a.files = append(a.files, file)
-	return nil
-}
-
-// markStored records that the files equal the given content. old has the stamps of the previous content.
-func (d *directory) markStored(digest chunk.Digest, old stamps, pieces map[string]string) error {
-	if !bytes.Equal(old.Digest, digest[:]) || !maps.Equal(old.Pieces, pieces) {
-		if err := d.sync(); err != nil {
-			return err
-		}
-		if err := writeJSON(filepath.Join(d.path, stampsFile), stamps{Digest: digest[:], Pieces: pieces}); err != nil {
-			return err
-		}
-	}
-	return d.update(func(r *Record) {
-		r.IsRecorded = r.IsRecorded && bytes.Equal(r.Digest, digest[:])
-		r.Digest = digest[:]
-		r.IsStored = true
-	})
+	return files, nil
 }
 
 // extract replaces the directory's files with stored content.
@@ -183,7 +157,11 @@ func (d *directory) extract(ctx context.Context, c *chunk.Content, uid, gid int)
 			return fmt.Errorf("%w: %s is not a directory", dirarchive.ErrInvalid, name)
 		}
 	}
-	pieces, err := d.walk(ctx, func(*os.Root, *dirarchive.Piece) error { return nil })
+	pieces := map[string]string{}
+	err = d.walk(ctx, nil, func(_ *os.Root, p *dirarchive.Piece) error {
+		pieces[dirarchive.PieceKey(p.Name)] = p.Stamp
+		return nil
+	})
 	if err != nil {
 		return nil // without stamps, the next store reads all files
 	}

@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/exec"
+	"llmos/agent/exec/procfs"
 	"llmos/agent/taskenv"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/atomicfile"
@@ -22,7 +24,9 @@ import (
 const (
 	recordFile = "record.json"
 	stampsFile = "stamps.json"
+	// A task's installation and a version of its volume can be in progress at the same time.
 	scratchDir = "scratch"
+	captureDir = "capture"
 
 	// A directory whose name has this suffix is being filled or deleted.
 	tempSuffix = ".tmp"
@@ -79,8 +83,8 @@ func (d *directory) update(change func(*Record)) error {
 }
 
 // newScratchDir returns an empty directory on the volume's file system. The caller removes it.
-func (d *directory) newScratchDir() (string, error) {
-	path := filepath.Join(d.path, scratchDir)
+func (d *directory) newScratchDir(name string) (string, error) {
+	path := filepath.Join(d.path, name)
 	if err := removeall.Writable(path); err != nil {
 		return "", err
 	}
@@ -95,6 +99,23 @@ func (d *directory) sync() error {
 	}
 	defer f.Close()
 	return unix.Syncfs(int(f.Fd()))
+}
+
+func (d *directory) isSynced() bool { return exec.IsVolumeSynced(d.root(), d.record.TaskID) }
+
+// noteCrash marks the files as unclean if the host has crashed since a task got them. It also discards the
+// stamps, because the disk can have a file's new data with its old change time.
+func (d *directory) noteCrash() error {
+	if !d.record.HasCrashed(procfs.BootID(), d.isSynced()) {
+		return nil
+	}
+	if err := os.RemoveAll(filepath.Join(d.path, stampsFile)); err != nil {
+		return err
+	}
+	return d.update(func(r *Record) {
+		r.IsUnclean = true
+		r.BootID = procfs.BootID()
+	})
 }
 
 // setAside frees the directory's name for another lease.

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/removeall"
 )
 
@@ -75,6 +77,21 @@ func (m *Manager) PrepareHome(ctx context.Context, a *pb.Assignment, spec *exec.
 	return rest, nil
 }
 
+// writeWorkspaceSpec keeps the settings of a workspace with its files, for a cluster whose backup lacks them.
+func writeWorkspaceSpec(root string, spec *pb.JobSpec) error {
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(spec)
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(root, taskconventions.VolumeWorkspaceFile)
+	if info, err := os.Lstat(path); err == nil && info.Mode().IsRegular() && info.Size() == int64(len(data)) {
+		if old, _ := os.ReadFile(path); bytes.Equal(old, data) {
+			return nil
+		}
+	}
+	return atomicfile.Write(path, data, 0o600)
+}
+
 type home struct {
 	*Manager
 	root            string
@@ -87,7 +104,7 @@ type home struct {
 // installation. workdir is the project's path in the task.
 func (h home) install(ctx context.Context, a *pb.Assignment, workdir string) error {
 	d := &directory{path: filepath.Dir(h.root)}
-	scratch, err := d.newScratchDir()
+	scratch, err := d.newScratchDir(scratchDir)
 	if err != nil {
 		return err
 	}

@@ -34,12 +34,14 @@ type Manager struct {
 	holders  map[string]*holder       // by volume ID
 	answered map[answer]time.Time     // when the node last tried each recent report
 	unstored map[leaseKey]string      // the last task of each ended lease whose files are not recorded yet
+	saves    map[string]*saveSchedule // by the ID of a volume that a task is using
 }
 
 // holder is the goroutine that works on the directories of a volume.
 type holder struct {
 	interrupt func() // nil if the work must finish
 	done      chan struct{}
+	isStale   bool // a pass has skipped the volume since the work began; guarded by Manager.mu
 }
 
 // New returns a Manager. running lists the tasks from before a restart of the agent.
@@ -55,6 +57,7 @@ func New(manager *content.Manager, running []*pb.Assignment) *Manager {
 		holders:  map[string]*holder{},
 		answered: map[answer]time.Time{},
 		unstored: map[leaseKey]string{},
+		saves:    map[string]*saveSchedule{},
 	}
 	for _, a := range running {
 		m.TrackTask(a)
@@ -82,6 +85,9 @@ func (m *Manager) EndTask(a *pb.Assignment) {
 	if ended := m.tasks[a.GetTask().GetId()]; ended != nil {
 		close(ended)
 		delete(m.tasks, a.GetTask().GetId())
+		for _, v := range a.GetVolumes() {
+			m.cancelSavesLocked(v.Definition.GetId())
+		}
 		m.requestPass()
 	}
 }
@@ -121,31 +127,40 @@ func (m *Manager) UnstoredTasks() (ids []string) {
 	return slices.Sorted(maps.Values(m.unstored))
 }
 
-// tryLock reserves the directories of a volume. If they are taken, it returns the other holder instead.
-func (m *Manager) tryLock(id string, interrupt func()) (unlock func(), other *holder) {
+// tryLock reserves the directories of a volume. If they are taken, it returns their holder.
+func (m *Manager) tryLock(id string, interrupt func()) (other *holder) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if other := m.holders[id]; other != nil {
-		return nil, other
+		other.isStale = true
+		return other
 	}
-	h := &holder{interrupt: interrupt, done: make(chan struct{})}
-	m.holders[id] = h
-	return func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		delete(m.holders, id)
-		close(h.done)
-	}, nil
+	m.holders[id] = &holder{interrupt: interrupt, done: make(chan struct{})}
+	return nil
+}
+
+// unlock releases the directories of a volume. With mayRepeat, it keeps them instead if a pass has skipped them.
+func (m *Manager) unlock(id string, mayRepeat bool) (isUnlocked bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	h := m.holders[id]
+	if h.isStale && mayRepeat {
+		h.isStale = false
+		return false
+	}
+	delete(m.holders, id)
+	close(h.done)
+	return true
 }
 
 // interruptAndLock reserves the directories of a volume for a starting task, which takes precedence over
 // background work.
 func (m *Manager) interruptAndLock(ctx context.Context, id string) (unlock func(), err error) {
 	for {
-		unlock, other := m.tryLock(id, nil)
+		other := m.tryLock(id, nil)
 		if other == nil {
 			return func() {
-				unlock()
+				m.unlock(id, false)
 				m.requestPass()
 			}, nil
 		}
@@ -175,18 +190,14 @@ func (m *Manager) Run(ctx context.Context) {
 		}
 		for _, id := range m.volumeIDs() {
 			volumeCtx, cancel := context.WithCancel(ctx)
-			unlock, other := m.tryLock(id, cancel)
-			if other != nil {
+			if m.tryLock(id, cancel) != nil {
 				cancel()
 				continue
 			}
 			work.Go(func() {
 				defer cancel()
-				orders := m.currentOrders()
-				m.reconcileVolume(volumeCtx, id, orders)
-				unlock()
-				if m.currentOrders() != orders { // the pass for those orders may have skipped the volume
-					m.requestPass()
+				for isDone := false; !isDone; isDone = m.unlock(id, volumeCtx.Err() == nil) {
+					m.reconcileVolume(volumeCtx, id, m.currentOrders())
 				}
 			})
 		}

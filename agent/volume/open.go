@@ -10,6 +10,7 @@ import (
 
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/starterror"
+	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/atomicfile"
@@ -67,31 +68,31 @@ func (m *Manager) openVolume(ctx context.Context, a *pb.Assignment, v *pb.Assign
 			return err
 		}
 	}
-	opened := OpenedRecord(v, a.GetTask().GetId(), procfs.BootID())
+	m.scheduleSave(id, time.Now())
+	taskID := a.GetTask().GetId()
 	switch ChooseOpening(old, v) {
 	case Missing:
 		return errors.New("the directory with its unstored changes is missing")
 	case UseExisting:
-		if !old.IsStored {
-			opened.BootID = old.BootID // a crash during the earlier task still counts
+		if err := existing.noteCrash(); err != nil {
+			return err
 		}
-		return existing.update(func(r *Record) { *r = *opened })
+		err = existing.update(func(r *Record) { *r = *OpenedRecord(r, v, taskID, procfs.BootID()) })
+	case Extract:
+		if existing != nil {
+			if err := existing.setAside(); err != nil {
+				return err
+			}
+		}
+		err = m.createDirectory(ctx, a, v, &directory{path: path + tempSuffix, record: OpenedRecord(nil, v, taskID, procfs.BootID())}, path)
 	}
-	if err := makeRoomFor(existing); err != nil {
+	if err != nil || v.Workspace == nil {
 		return err
 	}
-	return m.createDirectory(ctx, a, v, &directory{path: path + tempSuffix, record: opened}, path)
-}
-
-// makeRoomFor frees the name of a directory, which may be nil. It deletes no files that only this node has.
-func makeRoomFor(d *directory) error {
-	switch {
-	case d == nil:
-		return nil
-	case d.record.IsRecorded:
-		return d.remove()
+	if err := writeWorkspaceSpec(taskenv.VolumeRoot(path), v.Workspace); err != nil { // a full disk must not keep the user out
+		m.log.Warn("failed to store the settings of a workspace with its files", "volume", v.Definition.GetName(), "error", err)
 	}
-	return d.setAside()
+	return nil
 }
 
 // createDirectory fills the new directory d with the current version of v, and then renames it to path.

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"llmos/agent/exec/diskusage"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/removeall"
@@ -26,17 +24,16 @@ type leaseKey struct {
 type answer struct {
 	leaseKey
 	taskID string
-	inUse  bool
+	step   Step
 }
 
 // isDue reports whether the node should make a report, and records the attempt. The orders need time to
 // reflect a report, and a failure would only repeat itself.
-func (m *Manager) isDue(report *pb.VolumeReport) bool {
+func (m *Manager) isDue(report *pb.VolumeReport, step Step) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	maps.DeleteFunc(m.answered, func(_ answer, at time.Time) bool { return time.Since(at) >= retryInterval/2 })
-	key := answer{leaseKey{report.Definition.GetId(), report.Lease}, report.TaskId,
-		report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE}
+	key := answer{leaseKey{report.Definition.GetId(), report.Lease}, report.TaskId, step}
 	if _, isRecent := m.answered[key]; isRecent {
 		return false
 	}
@@ -51,7 +48,7 @@ func (m *Manager) reconcileVolume(ctx context.Context, id string, orders *pb.Vol
 		return // volumeIDs logs the error
 	}
 	order := FindOrder(orders, id)
-	isAnswered := order.GetEndedTaskId() == "" || m.endOfTask(order.EndedTaskId) != nil
+	isAnswered := order.GetEndedTaskId() == "" && !order.GetNeedsRepair() || m.endOfTask(order.GetEndedTaskId()) != nil
 	var unreadable error
 	for _, path := range paths[id] {
 		if strings.HasSuffix(path, tempSuffix) {
@@ -63,7 +60,7 @@ func (m *Manager) reconcileVolume(ctx context.Context, id string, orders *pb.Vol
 			unreadable = errors.Join(unreadable, err)
 			continue
 		}
-		isAnswered = isAnswered || d.record.Lease == order.GetLease()
+		isAnswered = isAnswered || CanAnswer(d.record, order, d.isSetAside())
 		if err := m.reconcileDirectory(ctx, d, orders); err != nil && ctx.Err() == nil {
 			m.log.Warn("failed to update the directory of a volume", "volume", d.record.Definition.GetName(), "error", err)
 		}
@@ -76,7 +73,7 @@ func (m *Manager) reconcileVolume(ctx context.Context, id string, orders *pb.Vol
 		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
 		report.Error = unreadable.Error()
 	}
-	if m.isDue(report) {
+	if m.isDue(report, Keep) {
 		m.content.ReportVolume(report, nil)
 	}
 }
@@ -85,30 +82,28 @@ func (m *Manager) reconcileDirectory(ctx context.Context, d *directory, orders *
 	for {
 		r := d.record
 		step := NextStep(r, orders, m.endOfTask(r.TaskID) != nil, d.isSetAside())
-		m.trackUnstored(r, step == Store && FindOrder(orders, r.Definition.GetId()).GetLease() != r.Lease && !r.IsRecorded)
+		hasLease := FindOrder(orders, r.Definition.GetId()).GetLease() == r.Lease
+		m.trackUnstored(r, (step == Store || step == Release) && !hasLease && !r.IsRecorded)
 		switch step {
 		case Keep:
 			return nil
 		case Delete:
 			return d.remove()
 		case ReportInUse:
-			if report := r.Report(orders, pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE); m.isDue(report) {
+			if report := r.Report(orders, step); m.isDue(report, step) {
 				m.content.ReportVolume(report, r.Proof)
 			}
 			return nil
-		case Store:
-			report := r.Report(orders, pb.VolumeOutcome_VOLUME_OUTCOME_STORED)
-			if !m.isDue(report) {
+		case Save:
+			return m.saveIfDue(ctx, d, orders)
+		case Store, Repair, Release:
+			if !m.isDue(r.Report(orders, step), step) {
 				return nil
 			}
-			if err := m.storeAndReport(ctx, d, report); err != nil {
-				return err
+			if step == Release {
+				return m.release(ctx, d, orders)
 			}
-			m.trackUnstored(r, false)
-			return d.update(func(r *Record) {
-				r.IsRecorded = true
-				r.Generation = orders.Generation
-			})
+			return m.storeAndReport(ctx, d, orders, step)
 		case Acknowledge:
 			if err := d.update(func(r *Record) { r.Generation = orders.Generation }); err != nil {
 				return err
@@ -128,26 +123,58 @@ func (m *Manager) trackUnstored(r *Record, isUnstored bool) {
 	}
 }
 
-// storeAndReport returns nil once the servers have recorded the directory's files. It reports a failure
-// to the servers too.
-func (m *Manager) storeAndReport(ctx context.Context, d *directory, report *pb.VolumeReport) error {
+// release deletes a directory that no task will get, unless its files could be lost that way.
+func (m *Manager) release(ctx context.Context, d *directory, orders *pb.VolumeOrders) error {
+	if !m.content.OfferVolume(ctx, d.record.Offer(), d.record.Digest) {
+		if err := m.storeAndReport(ctx, d, orders, Release); err != nil {
+			return err
+		}
+	}
+	m.trackUnstored(d.record, false)
+	return d.remove()
+}
+
+// storeAndReport returns nil once the servers have recorded the files of a directory that no task is using.
+// It reports a failure to the servers too.
+func (m *Manager) storeAndReport(ctx context.Context, d *directory, orders *pb.VolumeOrders, step Step) error {
+	err := m.withStoreSlot(ctx, func() error {
+		files, err := d.storeIdle(ctx, m.content.Store.Store, step != Store)
+		if err != nil {
+			return err
+		}
+		defer m.content.Store.Unpin(files.manifest.Digest())
+		return m.reportFiles(ctx, d, d.record.Report(orders, step), files)
+	})
+	if err != nil {
+		if ctx.Err() == nil && step != Release {
+			failure := d.record.FailureReport(orders, step, err.Error())
+			failure.UsedBytes, _ = diskusage.AllocatedBytes([]string{d.root()}, nil) // err names a directory that is too deep
+			m.content.ReportVolume(failure, d.record.Proof)
+		}
+		return err
+	}
+	m.trackUnstored(d.record, false)
+	return d.update(func(r *Record) {
+		r.IsRecorded = true
+		r.Generation = orders.Generation
+	})
+}
+
+func (m *Manager) withStoreSlot(ctx context.Context, do func() error) error {
 	select {
 	case m.stores <- struct{}{}:
 		defer func() { <-m.stores }()
+		return do()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	report.UsedBytes, _ = diskusage.AllocatedBytes([]string{d.root()}, nil) // the store reports a directory that is too deep
-	manifest, err := d.addToStore(ctx, m.content.Store.Store)
-	if err == nil {
-		defer m.content.Store.Unpin(manifest.Digest())
-		err = m.content.ReportVolumeFiles(ctx, report, d.record.Proof, manifest)
-	}
-	if err != nil && ctx.Err() == nil {
-		failure := proto.CloneOf(report)
-		failure.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
-		failure.Error = strings.ToValidUTF8(err.Error(), "?")
-		m.content.ReportVolume(failure, d.record.Proof)
-	}
-	return err
+}
+
+// reportFiles returns nil once the servers have accepted the files.
+func (m *Manager) reportFiles(ctx context.Context, d *directory, report *pb.VolumeReport, files *storedFiles) error {
+	report.UsedBytes = files.UsedBytes
+	report.AddedBytes = files.addedBytes()
+	report.RewrittenBytes = files.RewrittenBytes
+	report.AgeMs = time.Since(files.takenAt).Milliseconds()
+	return m.content.ReportVolumeFiles(ctx, report, d.record.Proof, files.manifest)
 }

@@ -2,7 +2,9 @@ package volume
 
 import (
 	"bytes"
+	"strings"
 
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -24,6 +26,15 @@ type Record struct {
 	IsStored bool `json:"stored,omitempty"`
 	// IsRecorded is true if the servers have also accepted that content.
 	IsRecorded bool `json:"recorded,omitempty"`
+	// IsUnclean is true from the discovery of a crash until the servers have recorded the files that it left.
+	IsUnclean bool   `json:"unclean,omitempty"`
+	Sequence  uint64 `json:"sequence,omitempty"` // of the latest report with files
+}
+
+// HasCrashed reports whether the host has restarted before the changes of the last task were on the disk.
+// isSynced is true if the task has ended and they were.
+func (r *Record) HasCrashed(bootID string, isSynced bool) bool {
+	return r.BootID != bootID && !r.IsStored && !isSynced
 }
 
 // Opening is the way in which a task gets its directory.
@@ -51,9 +62,9 @@ func ChooseOpening(existing *Record, v *pb.AssignedVolume) Opening {
 	return Extract
 }
 
-// OpenedRecord returns the record of a directory that a task is about to get.
-func OpenedRecord(v *pb.AssignedVolume, taskID, bootID string) *Record {
-	return &Record{
+// OpenedRecord returns the record of a directory that a task is about to get. existing is nil for a new directory.
+func OpenedRecord(existing *Record, v *pb.AssignedVolume, taskID, bootID string) *Record {
+	r := &Record{
 		Definition: v.Definition,
 		Lease:      v.Lease,
 		Proof:      v.Proof,
@@ -63,6 +74,11 @@ func OpenedRecord(v *pb.AssignedVolume, taskID, bootID string) *Record {
 		Generation: v.Generation,
 		Digest:     v.Content.GetCheckpoint().GetManifestSha256(),
 	}
+	if existing != nil {
+		r.IsUnclean = existing.IsUnclean && existing.Lease == v.Lease
+		r.Sequence = existing.Sequence
+	}
+	return r
 }
 
 // Step is the next thing that a node does with a directory.
@@ -77,6 +93,12 @@ const (
 	ReportInUse
 	// Store stores the files and reports them.
 	Store
+	// Save takes a version of a directory that a task is using, if one is due.
+	Save
+	// Repair stores the files again, because the current version has lost copies.
+	Repair
+	// Release offers the directory to the servers, stores the files if they are still needed, and then deletes it.
+	Release
 	// Delete removes the directory, whose files the servers have accepted.
 	Delete
 )
@@ -89,6 +111,14 @@ func FindOrder(orders *pb.VolumeOrders, volumeID string) *pb.VolumeOrder {
 		}
 	}
 	return nil
+}
+
+// CanAnswer reports whether an order, which may be nil, concerns a directory.
+func CanAnswer(r *Record, order *pb.VolumeOrder, isSetAside bool) bool {
+	if order.GetNeedsRepair() {
+		return r.IsStored && !isSetAside && (r.IsRecorded || r.Lease == order.Lease)
+	}
+	return r.Lease == order.GetLease()
 }
 
 // NextStep returns what to do with a directory. inUse is true while the task r.TaskID may have processes.
@@ -104,30 +134,78 @@ func NextStep(r *Record, orders *pb.VolumeOrders, inUse, isSetAside bool) Step {
 		return Acknowledge
 	case inUse && !isKnown:
 		return ReportInUse
-	case inUse, hasLease && order.EndedTaskId == "":
+	case inUse && hasLease && order.SaveIntervalMs > 0:
+		return Save
+	case inUse:
 		return Keep
-	case hasLease, !r.IsRecorded, !isKnown:
+	case order.GetNeedsRepair() && CanAnswer(r, order, isSetAside):
+		return Repair
+	case hasLease && order.EndedTaskId == "":
+		return Keep
+	case hasLease, !isKnown:
 		return Store
-	case order != nil && !isSetAside: // a later task on this node may use the files
+	case order != nil && r.IsRecorded && !isSetAside: // a later task on this node may use the files
 		return Keep
+	case orders.StateVersion >= stateversion.VolumeHistory:
+		return Release
+	case !r.IsRecorded:
+		return Store
 	}
 	return Delete
 }
 
-// Report returns the report about a directory with the given outcome. It answers the order for the
-// directory's lease, if there is one.
-func (r *Record) Report(orders *pb.VolumeOrders, outcome pb.VolumeOutcome) *pb.VolumeReport {
-	report := &pb.VolumeReport{Definition: r.Definition, Lease: r.Lease, TaskId: r.TaskID, Outcome: outcome}
-	if order := FindOrder(orders, r.Definition.GetId()); order.GetLease() == r.Lease && order.EndedTaskId != "" {
+// Report returns the report for a step, as if the step had succeeded. It answers the order for the directory's
+// lease, if there is one.
+func (r *Record) Report(orders *pb.VolumeOrders, step Step) *pb.VolumeReport {
+	report := &pb.VolumeReport{Definition: r.Definition, Lease: r.Lease, TaskId: r.TaskID, Sequence: r.Sequence, Unclean: r.IsUnclean}
+	order := FindOrder(orders, r.Definition.GetId())
+	if order.GetLease() == r.Lease && order.EndedTaskId != "" {
 		report.TaskId = order.EndedTaskId
 	}
-	if outcome == pb.VolumeOutcome_VOLUME_OUTCOME_STORED && r.IsRecorded {
+	switch {
+	case step == ReportInUse || step == Save:
+		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE
+	case r.IsRecorded:
 		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_RECORDED
+	default:
+		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_STORED
+	}
+	switch step {
+	case Save:
+		report.SaveRequest = order.SaveRequest
+	case Repair: // later leases may have left the directory unused
+		report.Lease = order.Lease
 	}
 	return report
 }
 
-// ReportWithoutDirectory answers an order about an ended task, if no directory has the order's lease.
+// FailureReport returns the report for a step that has failed.
+func (r *Record) FailureReport(orders *pb.VolumeOrders, step Step, reason string) *pb.VolumeReport {
+	report := r.Report(orders, step)
+	report.Error = strings.ToValidUTF8(reason, "?")
+	if step != Save {
+		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
+	}
+	return report
+}
+
+// Offer returns the report that asks whether the node can delete the directory.
+func (r *Record) Offer() *pb.VolumeReport {
+	return &pb.VolumeReport{
+		Definition: r.Definition,
+		Lease:      r.Lease,
+		Outcome:    pb.VolumeOutcome_VOLUME_OUTCOME_OFFERED,
+		Generation: r.Generation,
+		Recorded:   r.IsRecorded,
+	}
+}
+
+// IsNews reports whether the servers need to learn of a version that was taken for an order.
+func IsNews(order *pb.VolumeOrder, digest []byte) bool {
+	return order.SaveRequest > 0 || order.HasSaveError || !bytes.Equal(order.ManifestSha256, digest)
+}
+
+// ReportWithoutDirectory answers an order about an ended task or a repair, if no directory can.
 func ReportWithoutDirectory(order *pb.VolumeOrder) *pb.VolumeReport {
 	report := &pb.VolumeReport{Definition: order.Definition, Lease: order.Lease, TaskId: order.EndedTaskId}
 	report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_UNUSED

@@ -152,6 +152,13 @@ groups:
         annotations:
           summary: "{{ $value }} artifact versions and checkpoints have fewer copies than requested"
           description: "Run llmos status to list the affected data, and llmos transfers to see the replication progress. Check for unreachable nodes and full disks."
+      - alert: LlmosVolumeUnprotected
+        expr: llmos_volume_stored_age_seconds > 1800 and llmos_volume_unprotected == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The changes to volume {{ $labels.volume }} in queue {{ $labels.queue }} are only on one node"
+          description: "Run llmos volume ls {{ $labels.volume_id }} to see the cause and the age of the last version that has its copies."
       - alert: LlmosJobStoreFails
         expr: llmos_job_store_failing == 1
         for: 15m

@@ -203,6 +203,7 @@ func (c *Controller) assignedVolumes(t *pb.Task, role *pb.RoleSpec) (all []*pb.A
 			continue
 		}
 		assigned.Lease = v.Lease
+		assigned.UsedBytes = v.UsedBytes
 		assigned.Continued = v.Writer.Continued
 		assigned.Proof = c.prover.VolumeProof(v.Definition, v.Lease, t.NodeId)
 		if m.Project != "" {

@@ -200,6 +200,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		sc.collectNodes()
 		sc.collectPools(at.NowMS)
 		sc.collectContentHealth()
+		sc.collectVolumes(at.NowMS)
 		sc.collectJobs(at.NowMS)
 	}
 }

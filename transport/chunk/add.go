@@ -324,7 +324,7 @@ func copyAndHashChunks(ctx context.Context, from, out *os.File, spans []codec.Sp
 		if from == out {
 			return nil
 		}
-		_, err := out.WriteAt(buf, k.Offset)
+		err := writeWithHoles(out, buf, k.Offset)
 		startWriteback(out, k.Offset, int64(k.Size)) // the final sync then has little left to do
 		return err
 	})
@@ -405,7 +405,7 @@ func (a *addOperation) deduplicateFiles(ctx context.Context, root *os.Root) erro
 	files := map[uint64]int{} // entry index by hash prefix of the file's first chunk
 	for i, e := range m.Entries {
 		_, inEarlierTree := a.linked[i]
-		isLink := inEarlierTree || a.mayHardLink(i) || a.src.isStoredFile(e.Path)
+		isLink := inEarlierTree || a.mayHardLink(i) && !a.treeFile(i).IsScratch || a.src.isStoredFile(e.Path)
 		if e.Size > 0 && !isLink {
 			files[m.firstSumPrefix(i)] = i
 		}

@@ -265,7 +265,7 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 	}
 	mu := &c.writeMu[k.File%len(c.writeMu)]
 	mu.Lock()
-	_, err = f.WriteAt(raw, k.Offset)
+	err = writeWithHoles(f, raw, k.Offset)
 	mu.Unlock()
 	if err == nil && !c.defersSync {
 		// Start writeback early so that the final sync has little left to do. Errors can be

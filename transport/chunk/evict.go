@@ -54,6 +54,11 @@ func (s *Store) EvictAllIdle() {
 	s.evictMatching(func(*contentRecord) bool { return true })
 }
 
+// MakeRoom evicts content until bytes more fit on the disk. The error wraps ErrNoSpace if they cannot fit.
+func (s *Store) MakeRoom(bytes int64) error {
+	return s.allocateOutsideStore(bytes, func() error { return nil })
+}
+
 // allocateOutsideStore frees need bytes for a copy outside the store but on the same disk, then
 // calls take to allocate the space.
 func (s *Store) allocateOutsideStore(need int64, take func() error) error {

@@ -156,6 +156,11 @@ func (c *Content) linkIdenticalFile(ctx context.Context, to int, from *Content, 
 	return true, nil
 }
 
+// HasSameFile reports whether file i of m has the data of file k of other.
+func (m *Manifest) HasSameFile(i int, other *Manifest, k int) bool {
+	return m.version == other.version && m.sums != nil && filesHaveSameSums(m, i, other, k)
+}
+
 // filesHaveSameSums reports whether file i of a and file k of b have the same size and chunk
 // hashes.
 func filesHaveSameSums(a *Manifest, i int, b *Manifest, k int) bool {

@@ -36,6 +36,7 @@ type TreeFile struct {
 	SourcePath string   // relative to TreeSource.Root
 	Growing    bool     // the source may be longer than Size, and may grow during the copy
 	HardLink   bool     // see Source.HardLink
+	IsScratch  bool     // with HardLink: the caller deletes the source, so an identical stored file saves space
 }
 
 // TreeSource lists the files of a tree to add to a Store.

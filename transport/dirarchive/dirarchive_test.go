@@ -88,7 +88,7 @@ func TestSmallChangeAffectsOnePiece(t *testing.T) {
 	}
 }
 
-func TestHasTopEntryReadsOnlyTheLastPacks(t *testing.T) {
+func TestReadTopEntryReadsOnlyTheLastPacks(t *testing.T) {
 	dir := t.TempDir()
 	runScript(t, dir, "mkdir data; for i in $(seq 2000); do echo $i >data/f$i; done; touch a marker")
 	source, err := DirSource(openRoot(t, writeArchive(t, dir, WalkOptions{})))
@@ -102,9 +102,9 @@ func TestHasTopEntryReadsOnlyTheLastPacks(t *testing.T) {
 	}
 	for name, want := range map[string]bool{"marker": true, "data": true, "f1": false, "z": false, "a": true} {
 		opened = 0
-		got, err := HasTopEntry(source, name)
+		_, got, err := ReadTopEntry(source, name, 0)
 		if got != want || err != nil || name != "a" && opened > 2 {
-			t.Errorf("HasTopEntry(%q) = %v, %v after reading %d packs; want %v", name, got, err, opened, want)
+			t.Errorf("ReadTopEntry(%q) = %v, %v after reading %d packs; want %v", name, got, err, opened, want)
 		}
 	}
 }

@@ -2,7 +2,6 @@ package dirarchive
 
 import (
 	"archive/tar"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -12,12 +11,11 @@ import (
 	"path"
 	"slices"
 	"time"
+
+	"llmos/transport/chunk"
 )
 
 // This file writes the entries of an archive into a directory.
-
-// holeBytes is the size of the zero blocks that become holes.
-const holeBytes = 64 << 10
 
 // A Target is the kind of directory that Extract writes to.
 type Target int
@@ -44,7 +42,6 @@ type extractor struct {
 	dest  *os.Root
 	dirs  []*tar.Header
 	block []byte
-	zeros []byte
 
 	// Most entries are in the directory of the previous entry.
 	parentName string
@@ -53,7 +50,7 @@ type extractor struct {
 
 // Extract writes an archive into dest, and writes nothing outside dest. It does not sync the files.
 func Extract(ctx context.Context, src Source, dest *os.Root, o ExtractOptions) error {
-	x := &extractor{ExtractOptions: o, dest: dest, block: make([]byte, holeBytes), zeros: make([]byte, holeBytes)}
+	x := &extractor{ExtractOptions: o, dest: dest, block: make([]byte, 256<<10)}
 	defer x.closeParent()
 	err := Read(src, o.Within, func(h *tar.Header, data io.Reader) error {
 		if err := ctx.Err(); err != nil {
@@ -180,23 +177,18 @@ func (x *extractor) writeFile(name string, h *tar.Header, data io.Reader) error 
 		return err
 	}
 	defer out.Close()
-	endsInHole := false
-	for offset := int64(0); offset < h.Size; offset += holeBytes {
-		block := x.block[:min(holeBytes, h.Size-offset)]
+	sparse := chunk.NewSparseWriter(out)
+	for left := h.Size; left > 0; left -= int64(len(x.block)) {
+		block := x.block[:min(int64(len(x.block)), left)]
 		if _, err := io.ReadFull(data, block); err != nil {
 			return err
 		}
-		if endsInHole = bytes.Equal(block, x.zeros); endsInHole {
-			continue
-		}
-		if _, err := out.WriteAt(block, offset); err != nil {
+		if _, err := sparse.Write(block); err != nil {
 			return err
 		}
 	}
-	if endsInHole {
-		if err := out.Truncate(h.Size); err != nil {
-			return err
-		}
+	if err := sparse.Finish(); err != nil {
+		return err
 	}
 	if err := errors.Join(out.Chmod(fs.FileMode(h.Mode).Perm()), out.Close()); err != nil {
 		return err

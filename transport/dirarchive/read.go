@@ -71,23 +71,26 @@ func Read(src Source, within string, visit func(h *tar.Header, data io.Reader) e
 	return nil
 }
 
-// HasTopEntry reports whether the top directory of an archive has the given entry. It reads the packs from
-// the last to the first, so a name that sorts late costs one pack.
-func HasTopEntry(src Source, name string) (found bool, err error) {
+// ReadTopEntry returns the first limit bytes of an entry in the top directory of an archive. It reads the packs
+// from the last to the first, so a name that sorts late costs one pack.
+func ReadTopEntry(src Source, name string, limit int64) (data []byte, found bool, err error) {
 	hasPassedName := false
 	r := &reader{Source: src, unread: maps.Clone(src.Sizes)}
-	r.visit = func(h *tar.Header, _ io.Reader) error {
+	r.visit = func(h *tar.Header, in io.Reader) (err error) {
 		top, _, _ := strings.Cut(h.Name, "/")
 		found = found || top == name
 		hasPassedName = hasPassedName || top <= name
-		return nil
+		if h.Name == name {
+			data, err = io.ReadAll(io.LimitReader(in, limit))
+		}
+		return err
 	}
 	for _, pack := range slices.Backward(src.packs()) {
 		if err := r.readPack(pack); err != nil || hasPassedName {
-			return found, err
+			return data, found, err
 		}
 	}
-	return false, nil
+	return nil, false, nil
 }
 
 // packs returns the names of the packs in the order of their entries.

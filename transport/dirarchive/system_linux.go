@@ -2,7 +2,6 @@ package dirarchive
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"syscall"
@@ -14,9 +13,9 @@ func identify(info fs.FileInfo) fileIdentity {
 	st := info.Sys().(*syscall.Stat_t)
 	id := fileIdentity{inode: st.Ino, links: uint64(st.Nlink), uid: int(st.Uid)}
 	id.isWhiteout = info.Mode()&fs.ModeCharDevice != 0 && st.Rdev == 0
-	if st.Ctim.Nsec != 0 { // with whole seconds, a later write could keep the change time
-		id.stamp = fmt.Sprintf("%x.%x.%x", st.Ino, st.Ctim.Nano(), st.Mtim.Nano())
-	}
+	id.changedNS = st.Ctim.Nano()
+	id.modifiedNS = st.Mtim.Nano()
+	id.diskBytes = st.Blocks * 512
 	return id
 }
 

@@ -4,14 +4,17 @@ import (
 	"archive/tar"
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
 	"fmt"
-	"hash"
 	"hash/crc32"
-	"io"
 	"io/fs"
 	"os"
 	"path"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 )
 
@@ -32,19 +35,23 @@ const (
 // A Piece is one file of an archive.
 type Piece struct {
 	Name string
-	// Stamp changes whenever a file of the piece changes in this copy of the directory. It is empty if the
-	// file system gives no such guarantee.
-	Stamp string
+	// Stamp changes whenever the change time of an entry of the piece changes in this copy of the directory.
+	// It is empty if the file system's times are too coarse for that.
+	Stamp     string
+	ChangedNS int64 // the latest of those times, in Unix nanoseconds
+	DiskBytes int64 // the space that the entries take in the directory
 	// For the data of a large file: the file's path in the directory, and its size.
 	DataPath string
 	Size     int64
 
+	inode   uint64 // of DataPath
 	entries []packEntry
 }
 
 type packEntry struct {
 	header *tar.Header
-	source string // path of the data in the directory; empty if the entry has none
+	source string       // path of the data in the directory; empty if the entry has none
+	file   fileIdentity // zero for an entry that cannot change without a change of its directory
 }
 
 // WalkOptions selects the entries of an archive.
@@ -59,6 +66,8 @@ type WalkOptions struct {
 	Include func(name string, info fs.FileInfo) bool
 	// Deleted lists paths that the archive marks as deleted.
 	Deleted []string
+	// If set, OnChanged is called instead of returning ErrChanged, and the walk omits the entry.
+	OnChanged func()
 }
 
 type walker struct {
@@ -70,22 +79,22 @@ type walker struct {
 	largeFiles int
 	packs      int
 
-	entries    []packEntry
+	pack       Piece // the pack that is being filled
 	bytes      int64
-	name       hash.Hash
-	stamp      hash.Hash
-	isUnstable bool // an entry of the pack has no stamp
+	nameText   []byte // the input of the hash in the pack's name
+	stampText  []byte
+	isUnstable bool // an entry of the pack has no reliable change time
 }
 
-// Walk calls visit for each piece of the directory root. It reads no file data. No program may change the
-// directory until the caller has written the pieces.
+// Walk calls visit for each piece of the directory root. It reads no file data. If a program changes the
+// directory meanwhile, Walk and Piece.WriteFile can return ErrChanged, or the pieces can mix several states.
 func Walk(ctx context.Context, root *os.Root, o WalkOptions, visit func(*Piece) error) error {
-	w := &walker{WalkOptions: o, ctx: ctx, visit: visit, firstLinks: map[uint64]string{}, name: sha256.New(), stamp: sha256.New()}
+	w := &walker{WalkOptions: o, ctx: ctx, visit: visit, firstLinks: map[uint64]string{}}
 	if err := w.walkDir(root, ".", 0); err != nil {
 		return err
 	}
 	for _, name := range o.Deleted {
-		if err := w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeChar, Name: path.Join(o.Prefix, name)}}, ""); err != nil {
+		if err := w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeChar, Name: path.Join(o.Prefix, name)}}); err != nil {
 			return err
 		}
 	}
@@ -98,36 +107,49 @@ func (w *walker) walkDir(dir *os.Root, at string, depth int) error {
 	}
 	list, err := dir.Open(".")
 	if err != nil {
-		return readError(at, err)
+		return w.skipIfChanged(readError(at, err))
 	}
-	names, err := list.Readdirnames(-1)
+	entries, err := list.Readdir(-1)
 	_ = list.Close()
 	if err != nil {
-		return readError(at, err)
+		return w.skipIfChanged(readError(at, err))
 	}
-	slices.Sort(names)
-	for _, name := range names {
-		if err := w.ctx.Err(); err != nil {
-			return err
-		}
-		if err := w.walkEntry(dir, path.Join(at, name), depth); err != nil {
+	if err := w.ctx.Err(); err != nil {
+		return err
+	}
+	slices.SortFunc(entries, func(a, b fs.FileInfo) int { return strings.Compare(a.Name(), b.Name()) })
+	for _, info := range entries {
+		if err := w.walkEntry(dir, joinPath(at, info.Name()), info, depth); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// walkEntry adds the entry of dir whose path in the whole directory is at.
-func (w *walker) walkEntry(dir *os.Root, at string, depth int) error {
-	base := path.Base(at)
-	info, err := dir.Lstat(base)
-	if err != nil {
-		return readError(at, err)
+// joinPath is path.Join for a clean directory, which may be empty, and a clean name.
+func joinPath(dir, name string) string {
+	if dir == "" || dir == "." {
+		return name
 	}
+	return dir + "/" + name
+}
+
+// skipIfChanged returns nil for an error about an entry that a running program has just removed or replaced.
+func (w *walker) skipIfChanged(err error) error {
+	if w.OnChanged == nil || !errors.Is(err, ErrChanged) {
+		return err
+	}
+	w.OnChanged()
+	return nil
+}
+
+// walkEntry adds the entry of dir whose path in the whole directory is at.
+func (w *walker) walkEntry(dir *os.Root, at string, info fs.FileInfo, depth int) (err error) {
+	base := info.Name()
 	if !info.IsDir() && w.Include != nil && !w.Include(at, info) {
 		return nil
 	}
-	h := &tar.Header{Name: path.Join(w.Prefix, at), Mode: tarMode(info.Mode()), ModTime: info.ModTime().Truncate(time.Second)}
+	h := &tar.Header{Name: joinPath(w.Prefix, at), Mode: tarMode(info.Mode()), ModTime: info.ModTime().Truncate(time.Second)}
 	if w.IsUpperLayer && (info.IsDir() || info.Mode().IsRegular()) {
 		if h.PAXRecords, err = readOverlayXattrs(dir, base); err != nil {
 			return readError(at, err)
@@ -140,21 +162,21 @@ func (w *walker) walkEntry(dir *os.Root, at string, depth int) error {
 	case info.Mode()&fs.ModeSymlink != 0:
 		target, err := dir.Readlink(base)
 		if err != nil {
-			return readError(at, err)
+			return w.skipIfChanged(readError(at, err))
 		}
-		return w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeSymlink, Name: h.Name, Linkname: target, Mode: 0o777}}, "link")
+		return w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeSymlink, Name: h.Name, Linkname: target, Mode: 0o777}, file: id})
 	case w.IsUpperLayer && id.isWhiteout:
-		return w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeChar, Name: h.Name}}, "deleted")
+		return w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeChar, Name: h.Name}})
 	case !info.IsDir():
 		return nil
 	}
 	h.Typeflag = tar.TypeDir
-	if err := w.add(packEntry{header: h}, "directory"); err != nil {
+	if err := w.add(packEntry{header: h, file: id}); err != nil {
 		return err
 	}
 	sub, err := dir.OpenRoot(base)
 	if err != nil {
-		return readError(at, err)
+		return w.skipIfChanged(readError(at, err))
 	}
 	defer sub.Close()
 	return w.walkDir(sub, at, depth+1)
@@ -166,18 +188,23 @@ func (w *walker) addFile(h *tar.Header, at string, info fs.FileInfo, id fileIden
 			return fmt.Errorf("%q is a hard link to a private file of another user", at)
 		}
 		if first, isKnown := w.firstLinks[id.inode]; isKnown {
-			return w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeLink, Name: h.Name, Linkname: first}}, "link")
+			return w.add(packEntry{header: &tar.Header{Typeflag: tar.TypeLink, Name: h.Name, Linkname: first}})
 		}
 		w.firstLinks[id.inode] = h.Name
 	}
 	h.Typeflag = tar.TypeReg
 	if info.Size() < largeFileBytes || w.largeFiles == maxLargeFiles {
 		h.Size = info.Size()
-		return w.add(packEntry{header: h, source: at}, id.stamp)
+		return w.add(packEntry{header: h, source: at, file: id})
 	}
 	w.largeFiles++
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %d %d", h.Name, info.Size(), h.ModTime.Unix()))
-	data := &Piece{Name: shortHash(sum[:]) + dataSuffix, Stamp: id.stamp, DataPath: at, Size: info.Size()}
+	data := &Piece{Name: shortHash(sum[:]) + dataSuffix, DataPath: at, Size: info.Size(), inode: id.inode}
+	data.ChangedNS = id.changedNS
+	data.DiskBytes = id.diskBytes
+	if id.hasFineTimes() {
+		data.Stamp = hex.EncodeToString(id.appendStamp(nil))
+	}
 	if err := w.visit(data); err != nil {
 		return err
 	}
@@ -185,11 +212,11 @@ func (w *walker) addFile(h *tar.Header, at string, info fs.FileInfo, id fileIden
 		h.PAXRecords = map[string]string{}
 	}
 	h.PAXRecords[dataRecord] = data.Name
-	return w.add(packEntry{header: h}, "large")
+	return w.add(packEntry{header: h})
 }
 
-// add appends an entry to the current pack. stamp identifies the state of the entry's data, or is empty.
-func (w *walker) add(e packEntry, stamp string) error {
+// add appends an entry to the current pack.
+func (w *walker) add(e packEntry) error {
 	h := e.header
 	scale := int64(1)
 	if w.packs >= maxSmallPacks {
@@ -201,29 +228,48 @@ func (w *walker) add(e packEntry, stamp string) error {
 			return err
 		}
 	}
-	w.entries = append(w.entries, e)
+	w.pack.entries = append(w.pack.entries, e)
+	w.pack.ChangedNS = max(w.pack.ChangedNS, e.file.changedNS)
+	w.pack.DiskBytes += e.file.diskBytes
 	w.bytes += h.Size + int64(len(h.Name))
-	w.isUnstable = w.isUnstable || stamp == ""
-	fmt.Fprintf(w.name, "%c %q %q %o %d %d %q\n", h.Typeflag, h.Name, h.Linkname, h.Mode, h.Size, h.ModTime.Unix(), h.PAXRecords)
-	fmt.Fprintln(w.stamp, stamp)
+	w.isUnstable = w.isUnstable || e.file != fileIdentity{} && !e.file.hasFineTimes()
+	w.nameText = appendHeader(w.nameText, h)
+	w.stampText = e.file.appendStamp(w.stampText)
 	return nil
 }
 
+// appendHeader appends a line that describes h. It avoids fmt, because a task can be paused during a walk.
+func appendHeader(text []byte, h *tar.Header) []byte {
+	text = append(text, h.Typeflag, ' ')
+	text = append(strconv.AppendQuote(text, h.Name), ' ')
+	text = append(strconv.AppendQuote(text, h.Linkname), ' ')
+	text = append(strconv.AppendInt(text, h.Mode, 8), ' ')
+	text = append(strconv.AppendInt(text, h.Size, 10), ' ')
+	text = append(strconv.AppendInt(text, h.ModTime.Unix(), 10), ' ')
+	if len(h.PAXRecords) == 0 {
+		return append(text, "map[]\n"...)
+	}
+	return fmt.Appendf(text, "%q\n", h.PAXRecords)
+}
+
 func (w *walker) finishPack() error {
-	if len(w.entries) == 0 {
+	if len(w.pack.entries) == 0 {
 		return nil
 	}
 	w.packs++
-	pack := &Piece{Name: fmt.Sprintf("%06d-%s%s", w.packs, shortHash(w.name.Sum(nil)), packSuffix), entries: w.entries}
+	pack := w.pack
+	name := sha256.Sum256(w.nameText)
+	pack.Name = fmt.Sprintf("%06d-%s%s", w.packs, shortHash(name[:]), packSuffix)
 	if !w.isUnstable {
-		pack.Stamp = shortHash(w.stamp.Sum(nil))
+		stamp := sha256.Sum256(w.stampText)
+		pack.Stamp = shortHash(stamp[:])
 	}
-	w.entries = nil
+	w.pack = Piece{}
 	w.bytes = 0
 	w.isUnstable = false
-	w.name.Reset()
-	w.stamp.Reset()
-	return w.visit(pack)
+	w.nameText = w.nameText[:0]
+	w.stampText = w.stampText[:0]
+	return w.visit(&pack)
 }
 
 func shortHash(sum []byte) string { return fmt.Sprintf("%x", sum[:16]) }
@@ -244,50 +290,22 @@ const (
 	tarSticky = 0o1000
 )
 
-func readError(name string, err error) error {
-	if pathErr, isPathError := err.(*fs.PathError); isPathError {
-		err = pathErr.Err
-	}
-	return fmt.Errorf("cannot read %q: %w", name, err)
-}
-
-// Write writes the bytes of p. root is the directory that Walk has divided.
-func (p *Piece) Write(root *os.Root, out io.Writer) error {
-	if p.DataPath != "" {
-		return copyData(root, p.DataPath, p.Size, out)
-	}
-	archive := tar.NewWriter(out)
-	for _, e := range p.entries {
-		if err := archive.WriteHeader(e.header); err != nil {
-			return fmt.Errorf("cannot archive %q: %w", e.header.Name, err)
-		}
-		if e.header.Size == 0 {
-			continue
-		}
-		if err := copyData(root, e.source, e.header.Size, archive); err != nil {
-			return err
-		}
-	}
-	return archive.Close()
-}
-
-func copyData(root *os.Root, name string, size int64, out io.Writer) error {
-	in, err := root.Open(name)
-	if err != nil {
-		return readError(name, err)
-	}
-	defer in.Close()
-	if _, err := io.CopyN(out, in, size); err != nil {
-		return fmt.Errorf("cannot archive %q: %w", name, err)
-	}
-	return nil
-}
-
 // fileIdentity holds the properties of a file that depend on the operating system.
 type fileIdentity struct {
 	inode      uint64
 	links      uint64
 	uid        int
-	stamp      string // see Piece.Stamp
+	changedNS  int64
+	modifiedNS int64
+	diskBytes  int64
 	isWhiteout bool
+}
+
+// hasFineTimes reports false for a change time in whole seconds, which a later write could keep.
+func (id fileIdentity) hasFineTimes() bool { return id.changedNS%int64(time.Second) != 0 }
+
+func (id fileIdentity) appendStamp(text []byte) []byte {
+	text = binary.LittleEndian.AppendUint64(text, id.inode)
+	text = binary.LittleEndian.AppendUint64(text, uint64(id.changedNS))
+	return binary.LittleEndian.AppendUint64(text, uint64(id.modifiedNS))
 }

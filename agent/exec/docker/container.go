@@ -217,6 +217,14 @@ func (c *Client) Remove(ctx context.Context, id string) error {
 	return err
 }
 
+// SetPaused freezes or thaws all processes of a container.
+func (c *Client) SetPaused(ctx context.Context, id string, isPaused bool) error {
+	if isPaused {
+		return c.post(ctx, "/containers/"+id+"/pause", nil, nil, nil)
+	}
+	return c.post(ctx, "/containers/"+id+"/unpause", nil, nil, nil)
+}
+
 // podmanWaitInterval is how often Podman polls for a container's exit. Wait uses Podman's native
 // endpoint to set the interval. With the Docker-compatible endpoint, Podman 4.3 polls in a busy
 // loop and takes a CPU from the container.

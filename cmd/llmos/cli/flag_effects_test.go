@@ -99,7 +99,7 @@ var commandsWithoutFlagModes = []string{
 	// This command needs finished jobs; testdata/script/cleanup.txtar covers its flags.
 	"rm",
 	// These commands need stored volumes; test/e2e/laptop covers their flags.
-	"volume create", "volume ls", "volume pull", "volume recover", "volume resize", "volume rm", "workspace",
+	"volume create", "volume ls", "volume pull", "volume recover", "volume resize", "volume rm", "volume save", "workspace",
 	// These commands need programs on the server; test/e2e/pools covers their flags.
 	"pool rm", "pool set",
 	// The flags of these commands are daemon settings.

@@ -87,6 +87,7 @@ volume
 volume create notes
 volume ls
 volume resize notes 1Gi
+volume save notes
 until: llmos stop home >/dev/null
 volume pull home pulled-home
 volume recover --all -o json

@@ -2346,9 +2346,10 @@ type AssignedVolume struct {
 	Continued     bool                   `protobuf:"varint,4,opt,name=continued,proto3" json:"continued,omitempty"` // See VolumeWriter.continued.
 	Index         uint64                 `protobuf:"varint,5,opt,name=index,proto3" json:"index,omitempty"`         // Index of a state in which the task has the lease.
 	Generation    uint64                 `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"`
-	Proof         []byte                 `protobuf:"bytes,7,opt,name=proof,proto3" json:"proof,omitempty"`         // The servers' proof that the node has the lease.
-	Obstacle      string                 `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"`   // If set, the task must not start, for this reason.
-	Workspace     *JobSpec               `protobuf:"bytes,9,opt,name=workspace,proto3" json:"workspace,omitempty"` // See Volume.workspace. The node stores the spec with the files.
+	Proof         []byte                 `protobuf:"bytes,7,opt,name=proof,proto3" json:"proof,omitempty"`                            // The servers' proof that the node has the lease.
+	Obstacle      string                 `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                      // If set, the task must not start, for this reason.
+	Workspace     *JobSpec               `protobuf:"bytes,9,opt,name=workspace,proto3" json:"workspace,omitempty"`                    // See Volume.workspace. The node stores the spec with the files.
+	UsedBytes     int64                  `protobuf:"varint,10,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"` // See Volume.used_bytes.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2444,6 +2445,13 @@ func (x *AssignedVolume) GetWorkspace() *JobSpec {
 		return x.Workspace
 	}
 	return nil
+}
+
+func (x *AssignedVolume) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
 }
 
 // PeerHosts extends Assignment.reachable. A job, the replicas of its services and its spares are peers,
@@ -5318,7 +5326,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe5\x02\n" +
 	"\x0eAssignedVolume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -5332,7 +5340,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"generation\x12\x14\n" +
 	"\x05proof\x18\a \x01(\fR\x05proof\x12\x1a\n" +
 	"\bobstacle\x18\b \x01(\tR\bobstacle\x12/\n" +
-	"\tworkspace\x18\t \x01(\v2\x11.llmos.v1.JobSpecR\tworkspace\"\"\n" +
+	"\tworkspace\x18\t \x01(\v2\x11.llmos.v1.JobSpecR\tworkspace\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\n" +
+	" \x01(\x03R\tusedBytes\"\"\n" +
 	"\tPeerHosts\x12\x15\n" +
 	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xf9\x02\n" +
 	"\bGangList\x12\x12\n" +

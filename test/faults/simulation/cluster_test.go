@@ -44,6 +44,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
 		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
+		"volume-saved", "volume-repaired", "volume-torn", "damage-volume",
 		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot", "damage-part",
 		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS", "site-missed-6-rounds", "early-weights"}
 	for _, fault := range faultKinds {

@@ -67,6 +67,7 @@ func (n *node) stopAgent() {
 	n.agent = nil
 	n.disconnectedAt = n.c.Now()
 	n.store.toFetch = nil
+	n.store.copying = nil
 	n.c.Disconnect(n.id)
 }
 

@@ -92,7 +92,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	for change := range c.State().DiffUnfinishedJobs(before) {
 		p.checkJobChange(change.Old, c.State().Job(cmp.Or(change.Old, change.New).Id))
 	}
-	c.volumes.checkEntry(commands, results)
+	c.volumes.checkEntry(before, commands, results)
 	c.sites.checkEntry(before)
 	c.checkBill(before)
 	c.checkPersonalKeys()

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // content is the label of a checkpoint, a model or an artifact version.
@@ -42,6 +43,8 @@ type storeModel struct {
 	unreported map[string]time.Duration // expiry by digest
 	toFetch    []*pb.Holding
 	lists      int // number of the lists that the servers have sent
+	damaged    []damagedCopy
+	copying    *slowCopy // may be nil
 }
 
 type storedRef struct {
@@ -128,7 +131,12 @@ func (s *storeModel) fetch(h *pb.Holding) bool {
 }
 
 func (s *storeModel) tick() {
-	s.toFetch = slices.DeleteFunc(s.toFetch, func(h *pb.Holding) bool { return s.n.c.HappensAboutEvery(2*time.Second) && s.fetch(h) })
+	s.scrub()
+	s.continueSlowCopy()
+	s.toFetch = slices.DeleteFunc(s.toFetch, func(h *pb.Holding) bool {
+		isFetched := s.refs[keyOf(h.Checkpoint)] != nil && s.has(h.Checkpoint.ManifestSha256)
+		return (isFetched || !s.isSlowCopy(h)) && s.n.c.HappensAboutEvery(2*time.Second) && s.fetch(h)
+	})
 }
 
 func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, unknown []*pb.Checkpoint) {
@@ -179,7 +187,9 @@ func (n *node) SetHoldings(holdings *pb.Holdings, isFirst bool) {
 		if isFirst {
 			s.addAndReport(s.refs[key].checkpoint)
 		} else {
+			digest := s.refs[key].checkpoint.ManifestSha256
 			delete(s.refs, key)
+			n.c.volumes.checkLastCopy(n, taskconventions.VolumeOfArtifact(key.artifact), digest)
 		}
 	}
 }

@@ -70,6 +70,9 @@ func (t *task) markChanged() {
 func (t *task) end(exit *pb.TaskReport) {
 	if t.hasProgram() {
 		t.writeVolumes()
+		for _, d := range t.volumeDirs {
+			d.sync()
+		}
 	}
 	t.n.volumes.requestPass()
 	t.exit = exit
@@ -119,6 +122,9 @@ func (t *task) report() *pb.TaskReport {
 
 func (t *task) tick() {
 	c := t.n.c
+	if len(t.volumeDirs) > 0 && t.hasProgram() && c.Now() < usersUntil && c.HappensAboutEvery(2*time.Second) {
+		t.writeVolumes()
+	}
 	switch a := t.Assignment; {
 	case t.Phase == reconcile.Starting && c.HappensAboutEvery(time.Second):
 		if t.passesProlog() && t.openVolumes() {

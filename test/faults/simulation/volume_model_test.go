@@ -9,8 +9,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"llmos/agent/reconcile"
 	"llmos/agent/volume"
 	pb "llmos/proto/llmos/v1"
@@ -23,6 +21,8 @@ const (
 	volumeRetryInterval = 30 * time.Second
 	bytesPerWrite       = 256 << 10
 	diskFullError       = "no space left on device"
+	// rewrittenBytes is the size of a volume whose files change completely with each write.
+	rewrittenBytes = 600 << 20
 )
 
 // volumeModel has the directories of a node, which survive a restart of the agent.
@@ -30,28 +30,48 @@ type volumeModel struct {
 	n             *node
 	dirs          []*volumeDir
 	diskFullUntil time.Duration
+	boots         int
 
 	orders   *pb.VolumeOrders // of the last pass
 	passAt   time.Duration
 	stores   map[string]*volumeStore  // by volume ID
 	answered map[string]time.Duration // when the node may repeat each report
+	savedAt  map[string]time.Duration // by volume ID
 }
 
 type volumeDir struct {
 	record     *volume.Record
 	files      writes
 	isSetAside bool
+	onDisk     writes // the files as of the last sync
+	syncedTask string
+}
+
+func (d *volumeDir) sync() {
+	d.onDisk = d.files
+	d.syncedTask = d.record.TaskID
 }
 
 func (d *volumeDir) volumeID() string { return d.record.Definition.Id }
 
-// volumeStore is a directory that the node is storing or has reported.
+// volumeStore is a directory that the node is offering, storing or has reported.
 type volumeStore struct {
-	dir        *volumeDir
-	report     *pb.VolumeReport
-	generation uint64
-	doneAt     time.Duration
-	sent       *pb.Checkpoint // nil until the files are stored
+	dir     *volumeDir
+	step    volume.Step
+	orders  *pb.VolumeOrders
+	files   writes
+	doneAt  time.Duration
+	isOffer bool
+	sent    *pb.Checkpoint // nil until the files are stored
+}
+
+func (m *volumeModel) bootID() string { return fmt.Sprint(m.n.id, "/", m.boots) }
+
+func (m *volumeModel) noteCrash(d *volumeDir) {
+	if d.record.HasCrashed(m.bootID(), d.syncedTask == d.record.TaskID) {
+		d.record.IsUnclean = true
+		d.record.BootID = m.bootID()
+	}
 }
 
 // restart forgets what only the agent's process has.
@@ -59,6 +79,7 @@ func (m *volumeModel) restart() {
 	m.orders = nil
 	m.stores = map[string]*volumeStore{}
 	m.answered = map[string]time.Duration{}
+	m.savedAt = map[string]time.Duration{}
 }
 
 func (m *volumeModel) requestPass() { m.passAt = 0 }
@@ -71,6 +92,7 @@ func (m *volumeModel) hasProcesses(taskID string) bool {
 func (m *volumeModel) remove(d *volumeDir) {
 	m.n.c.volumes.checkDeletion(m.n, d)
 	m.dirs = slices.DeleteFunc(m.dirs, func(other *volumeDir) bool { return other == d })
+	m.n.c.volumes.checkLastCopy(m.n, d.volumeID(), d.files.label().digest())
 }
 
 // openVolumes reports whether a starting task has all its directories. It can end the task.
@@ -107,24 +129,25 @@ func (m *volumeModel) open(t *task, v *pb.AssignedVolume) (d *volumeDir, failure
 	if old != nil && old.TaskID != t.id() && m.hasProcesses(old.TaskID) {
 		return nil, ""
 	}
-	opened := volume.OpenedRecord(v, t.id(), m.n.id)
+	m.savedAt[id] = m.n.c.Now()
 	switch volume.ChooseOpening(old, v) {
 	case volume.Missing:
 		return nil, "the directory is missing"
 	case volume.UseExisting:
 		m.n.c.Logf("volume-reused %s by %s", v.Definition.Name, t.id())
-		d.record = opened
+		m.noteCrash(d)
+		d.record = volume.OpenedRecord(old, v, t.id(), m.bootID())
 		return d, ""
 	}
-	if old != nil && old.IsRecorded {
-		m.remove(d)
-	} else if old != nil {
+	if old != nil {
 		d.isSetAside = true
 	}
 	if v.Content != nil && !m.n.store.fetch(v.Content) {
 		return nil, ""
 	}
-	d = &volumeDir{record: opened, files: m.n.c.volumes.stored[string(opened.Digest)]}
+	opened := volume.OpenedRecord(nil, v, t.id(), m.bootID())
+	files := m.n.c.volumes.stored[string(opened.Digest)]
+	d = &volumeDir{record: opened, files: files, onDisk: files}
 	m.dirs = append(m.dirs, d)
 	return d, ""
 }
@@ -148,40 +171,59 @@ func (m *volumeModel) tick() {
 		}
 	}
 	for _, order := range orders.Orders {
-		hasLease := func(d *volumeDir) bool { return d.volumeID() == order.Definition.Id && d.record.Lease == order.Lease }
-		if order.EndedTaskId == "" || m.hasProcesses(order.EndedTaskId) || slices.ContainsFunc(m.dirs, hasLease) {
+		canAnswer := func(d *volumeDir) bool {
+			return d.volumeID() == order.Definition.Id && volume.CanAnswer(d.record, order, d.isSetAside)
+		}
+		if order.EndedTaskId == "" && !order.NeedsRepair || m.hasProcesses(order.EndedTaskId) || slices.ContainsFunc(m.dirs, canAnswer) {
 			continue
 		}
-		if report := volume.ReportWithoutDirectory(order); m.isDue(report) {
+		if report := volume.ReportWithoutDirectory(order); m.isDue(report, volume.Keep) {
 			m.send(report, &pb.Checkpoint{})
 		}
 	}
 }
 
 func (m *volumeModel) reconcile(d *volumeDir) {
-	c := m.n.c
 	r := d.record
-	switch volume.NextStep(r, m.orders, m.hasProcesses(r.TaskID), d.isSetAside) {
+	switch step := volume.NextStep(r, m.orders, m.hasProcesses(r.TaskID), d.isSetAside); step {
 	case volume.Delete:
 		m.remove(d)
 	case volume.Acknowledge:
 		r.Generation = m.orders.Generation
 		m.reconcile(d)
 	case volume.ReportInUse:
-		if report := r.Report(m.orders, pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE); m.isDue(report) {
+		if report := r.Report(m.orders, step); m.isDue(report, step) {
 			m.send(report, &pb.Checkpoint{Proof: r.Proof})
 		}
-	case volume.Store:
-		if report := r.Report(m.orders, pb.VolumeOutcome_VOLUME_OUTCOME_STORED); m.isDue(report) {
-			report.UsedBytes = int64(len(d.files)) * bytesPerWrite
-			doneAt := c.Now() + Pick(c.World, 0, time.Second, 10*time.Second)
-			m.stores[d.volumeID()] = &volumeStore{dir: d, report: report, generation: m.orders.Generation, doneAt: doneAt}
+	case volume.Save:
+		order := volume.FindOrder(m.orders, d.volumeID())
+		dueAt := m.savedAt[d.volumeID()] + time.Duration(order.SaveIntervalMs)*time.Millisecond
+		if order.SaveRequest > 0 && m.isDue(r.Report(m.orders, step), step) || m.n.c.Now() >= dueAt {
+			m.savedAt[d.volumeID()] = m.n.c.Now()
+			m.beginStore(d, step)
+		}
+		m.passAt = min(m.passAt, dueAt)
+	case volume.Store, volume.Repair, volume.Release:
+		if m.isDue(r.Report(m.orders, step), step) {
+			m.beginStore(d, step)
 		}
 	}
 }
 
-func (m *volumeModel) isDue(report *pb.VolumeReport) bool {
-	key := fmt.Sprintln(report.Definition.Id, report.Lease, report.TaskId, report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_IN_USE)
+func (m *volumeModel) beginStore(d *volumeDir, step volume.Step) {
+	c := m.n.c
+	s := &volumeStore{dir: d, step: step, orders: m.orders, files: d.files, doneAt: c.Now() + Pick(c.World, 0, 0, time.Second, 10*time.Second)}
+	m.stores[d.volumeID()] = s
+	if step == volume.Release {
+		s.isOffer = true
+		s.sent = &pb.Checkpoint{ManifestSha256: make([]byte, len(anyDigest))}
+		copy(s.sent.ManifestSha256, d.record.Digest)
+		m.send(d.record.Offer(), s.sent)
+	}
+}
+
+func (m *volumeModel) isDue(report *pb.VolumeReport, step volume.Step) bool {
+	key := fmt.Sprintln(report.Definition.Id, report.Lease, report.TaskId, report.SaveRequest, step)
 	if m.n.c.Now() < m.answered[key] {
 		return false
 	}
@@ -192,7 +234,11 @@ func (m *volumeModel) isDue(report *pb.VolumeReport) bool {
 func (m *volumeModel) send(report *pb.VolumeReport, k *pb.Checkpoint) {
 	k.Artifact = taskconventions.VolumeArtifact(report.Definition.Id)
 	k.JobId = "volume"
+	if report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_OFFERED {
+		k.JobId = "volume-offer"
+	}
 	k.Epoch = report.Lease
+	k.Step = int64(report.Sequence)
 	m.n.agent.Outbox.PutCheckpointReport(&pb.CheckpointReport{Volume: report, Checkpoint: k})
 }
 
@@ -201,40 +247,77 @@ func (m *volumeModel) continueStore(s *volumeStore) {
 	if s.sent != nil || c.Now() < s.doneAt {
 		return
 	}
-	if c.Now() < m.diskFullUntil {
+	r := s.dir.record
+	digest := s.files.label().digest()
+	if s.step == volume.Save && !volume.IsNews(volume.FindOrder(s.orders, s.dir.volumeID()), digest) {
+		m.endStore(s)
+		return
+	}
+	if c.Now() < m.diskFullUntil && !m.n.store.has(digest) {
 		m.failStore(s, diskFullError)
 		return
 	}
-	r := s.dir.record
-	r.Digest = c.volumes.addToStore(m.n, s.dir.files)
-	r.IsStored = true
-	s.sent = &pb.Checkpoint{Name: taskconventions.VolumeContentName, ManifestSha256: r.Digest, SizeBytes: 1, Files: 1, Proof: r.Proof}
-	m.send(s.report, s.sent)
+	c.volumes.addToStore(m.n, s.files)
+	r.Sequence++
+	if s.step != volume.Save {
+		m.noteCrash(s.dir)
+		s.dir.onDisk = s.files
+		r.IsRecorded = r.IsRecorded && bytes.Equal(r.Digest, digest)
+		r.Digest = digest
+		r.IsStored = true
+	}
+	report := r.Report(s.orders, s.step)
+	report.UsedBytes = int64(len(s.files)) * bytesPerWrite
+	report.AddedBytes = bytesPerWrite
+	if c.hasRewrittenVolumes() {
+		report.UsedBytes = rewrittenBytes
+		report.AddedBytes = rewrittenBytes
+		report.RewrittenBytes = rewrittenBytes
+	}
+	s.sent = &pb.Checkpoint{Name: taskconventions.VolumeContentName, ManifestSha256: digest, SizeBytes: 1, Files: 1, Proof: r.Proof}
+	m.send(report, s.sent)
+}
+
+func (m *volumeModel) endStore(s *volumeStore) {
+	delete(m.stores, s.dir.volumeID())
+	m.requestPass()
 }
 
 func (m *volumeModel) failStore(s *volumeStore, reason string) {
-	delete(m.stores, s.dir.volumeID())
-	report := proto.CloneOf(s.report)
-	report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
-	report.Error = reason
-	m.send(report, &pb.Checkpoint{Proof: s.dir.record.Proof})
+	m.endStore(s)
+	if s.step != volume.Release {
+		m.send(s.dir.record.FailureReport(s.orders, s.step, reason), &pb.Checkpoint{Proof: s.dir.record.Proof})
+	}
 }
 
-// acknowledge ends the store whose report the servers have answered.
+// acknowledge continues the step whose report the servers have answered.
 func (m *volumeModel) acknowledge(report *pb.CheckpointReport, unknown []*pb.Checkpoint) {
 	s := m.stores[report.Volume.Definition.Id]
 	if s == nil || s.sent != report.Checkpoint {
 		return
 	}
-	isRejected := func(k *pb.Checkpoint) bool {
+	isRejected := slices.ContainsFunc(unknown, func(k *pb.Checkpoint) bool {
 		return keyOf(k) == keyOf(s.sent) && bytes.Equal(k.ManifestSha256, s.sent.ManifestSha256)
-	}
-	if slices.ContainsFunc(unknown, isRejected) {
+	})
+	switch r := s.dir.record; {
+	case isRejected && s.isOffer:
+		s.isOffer = false
+		s.sent = nil
+		return
+	case isRejected:
 		m.failStore(s, "the servers did not accept the files")
 		return
+	case s.step == volume.Release:
+		m.remove(s.dir)
+	case s.step == volume.Save:
+		m.n.c.Logf("volume-saved %s on %s", s.files.label(), m.n.id)
+		r.IsUnclean = false
+	default:
+		if s.step == volume.Repair {
+			m.n.c.Logf("volume-repaired %s on %s", s.files.label(), m.n.id)
+		}
+		r.IsRecorded = true
+		r.Generation = s.orders.Generation
 	}
-	delete(m.stores, s.dir.volumeID())
-	s.dir.record.IsRecorded = true
-	s.dir.record.Generation = s.generation
-	m.requestPass()
+	m.endStore(s)
 }

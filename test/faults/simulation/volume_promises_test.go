@@ -3,6 +3,7 @@
 package simulation
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"slices"
@@ -43,6 +44,19 @@ type volumeHistory struct {
 	resetAt   uint64   // index of the last command that gave up files
 	isUndone  bool     // a restore has undone such a command, so the users cannot know which files are current
 	abandoned []writes // the files of returned nodes, which must stay stored
+
+	// ages numbers the states since the last reset in the order in which they arose, by digest.
+	ages      map[string]int
+	protected string // digest of the newest clean state that has had its copies; may be empty
+}
+
+// addState makes files the newest state.
+func (h *volumeHistory) addState(files writes) {
+	h.newest = files
+	if h.ages == nil {
+		h.ages = map[string]int{}
+	}
+	h.ages[string(files.label().digest())] = len(h.ages) + 1
 }
 
 // volumePromises holds the history of every volume.
@@ -50,11 +64,13 @@ type volumePromises struct {
 	c         *cluster
 	histories map[string]*volumeHistory // by volume ID
 	stored    map[string]writes         // by digest
+	torn      map[string]bool           // the digests of the states that power cuts have damaged
 	recorded  map[string]bool           // the digests that have been a version of a volume
 }
 
 func newVolumePromises(c *cluster) *volumePromises {
-	return &volumePromises{c: c, histories: map[string]*volumeHistory{}, stored: map[string]writes{}, recorded: map[string]bool{}}
+	return &volumePromises{c: c, histories: map[string]*volumeHistory{}, stored: map[string]writes{}, torn: map[string]bool{},
+		recorded: map[string]bool{}}
 }
 
 func (p *volumePromises) addToStore(n *node, files writes) (digest []byte) {
@@ -67,7 +83,8 @@ func (p *volumePromises) versions(volumeID string) []*pb.ArtifactVersion {
 	return slices.Collect(p.c.State().ArtifactVersionsBefore(taskconventions.VolumeArtifact(volumeID), 0))
 }
 
-func (p *volumePromises) checkEntry(commands []*pb.Command, results []*pb.Result) {
+func (p *volumePromises) checkEntry(before *state.State, commands []*pb.Command, results []*pb.Result) {
+	defer p.checkProtection(before, commands)
 	for i, command := range commands {
 		if change := command.GetChangeVolume(); change != nil && results[i].Fault == nil {
 			p.recordChange(change, results[i].VolumeId)
@@ -102,6 +119,8 @@ func (p *volumePromises) recordChange(change *pb.ChangeVolume, id string) {
 		h.tasks = map[string]bool{}
 		h.resetAt = st.Index()
 		h.isUndone = false
+		h.ages = nil
+		h.protected = ""
 	}
 	switch plan := change.GetRecover(); {
 	case change.GetCreate() != nil:
@@ -112,6 +131,9 @@ func (p *volumePromises) recordChange(change *pb.ChangeVolume, id string) {
 		h.abandoned = nil
 	case change.GetRemoveVersion() != 0:
 		h.abandoned = slices.DeleteFunc(h.abandoned, func(files writes) bool { return !p.isPullable(id, files) })
+		if !p.isListed(id, h.protected) {
+			h.protected = ""
+		}
 	case plan.GetDiscardsChanges():
 		p.c.Logf("volume-fallback %s to version %d", v.Definition.Name, plan.Version)
 		reset(p.stored[string(state.VolumeVersion(st, v, plan.Version).GetManifestSha256())])
@@ -135,6 +157,10 @@ func (p *volumePromises) recordRestore(backup *state.State) {
 	for _, h := range p.histories {
 		h.isUndone = h.isUndone || h.resetAt > backup.Index()
 		h.abandoned = nil
+		if h.isUndone {
+			h.ages = nil
+			h.protected = ""
+		}
 	}
 }
 
@@ -188,7 +214,7 @@ func (t *task) hasProgram() bool {
 	return t.Phase == reconcile.Running || t.Phase == reconcile.Stopping
 }
 
-// writeVolumes changes most directories of a task. A program calls it at its start and at its end.
+// writeVolumes changes most directories of a task. A program calls it at its start, while it runs and at its end.
 func (t *task) writeVolumes() {
 	c := t.n.c
 	for _, d := range t.volumeDirs {
@@ -200,7 +226,7 @@ func (t *task) writeVolumes() {
 		}
 		d.files = append(slices.Clip(d.files), fmt.Sprintf("%s/%s", d.record.Definition.Name, t.id()))
 		if h := c.volumes.histories[d.volumeID()]; h.tasks[t.id()] {
-			h.newest = d.files
+			h.addState(d.files)
 		}
 	}
 }
@@ -222,9 +248,9 @@ func (p *volumePromises) checkDeletion(n *node, d *volumeDir) {
 
 func (p *volumePromises) isSideVersion(d *volumeDir) bool {
 	v := p.c.State().Volume(d.volumeID())
-	number := d.record.Lease
-	version := state.VolumeVersion(p.c.State(), v, number)
-	return version != nil && number != v.Version && number != v.PreviousVersion
+	return slices.ContainsFunc(p.versions(v.Definition.Id), func(version *pb.ArtifactVersion) bool {
+		return version.Volume.SetAside && bytes.Equal(version.ManifestSha256, d.files.label().digest())
+	})
 }
 
 // checkRemoval fails if only n has the newest files of a volume. A restore makes the servers forget files.
@@ -271,8 +297,8 @@ func (p *volumePromises) checkRest() {
 		if copies := c.countCopies(digest); v.Version != 0 && copies < state.DefaultReplicaCount && !isInUseOnly {
 			c.Failf("the current version of volume %s has %d copies at rest", name, copies)
 		}
-		if v.PreviousVersion != 0 && !isInUseOnly {
-			c.Failf("volume %s still keeps its previous version at rest", name)
+		if v.PreviousVersion != 0 && !isInUseOnly && !state.VolumeVersion(st, v, v.Version).GetVolume().GetUnclean() && v.Version != 0 {
+			c.Failf("the current version of volume %s does not protect it at rest", name)
 		}
 		for _, files := range h.abandoned {
 			hasCopy := c.countCopies(files.label().digest()) > 0 || c.promises.lost[string(files.label().digest())]

@@ -49,6 +49,9 @@ func (u *users) volumeEventKinds() (kinds []EventKind) {
 	add("recover-volumes", 20*time.Second, usersUntil, u.recoverUnavailableVolumes)
 	add("isolate-writer", 90*time.Second, faultsUntil, u.c.isolateWriter)
 	add("restore-volumes", 3*time.Minute, faultsUntil, func() { u.c.injectOn(faultKind{"restore-backup", restoreBackup}, u.c.nodes[0]) })
+	add("cut-power", time.Minute, faultsUntil, u.c.cutPowerOfWriter)
+	add("damage-volume", 40*time.Second, faultsUntil, u.c.damageVolumeCopies)
+	add("save-volume", 30*time.Second, usersUntil, u.saveVolume)
 	add("fill-disk", time.Minute, faultsUntil, func() {
 		Pick(u.c.World, u.c.nodes...).volumes.diskFullUntil = min(u.c.Now()+time.Minute, faultsUntil)
 	})
@@ -148,6 +151,14 @@ func (u *users) changeVolume() {
 		return
 	}
 	u.commitVolumeChange(change)
+}
+
+// saveVolume requests a version, and makes the later ones frequent.
+func (u *users) saveVolume() {
+	if v := u.c.State().FindVolume(Pick(u.c.World, volumeNames...), "team", "ada"); v != nil {
+		save := &pb.VolumeSave{IntervalMs: Pick[int64](u.c.World, 0, 2000)}
+		u.commitVolumeChange(&pb.ChangeVolume{VolumeId: v.Definition.Id, Change: &pb.ChangeVolume_Save{Save: save}})
+	}
 }
 
 func (u *users) recoverVolume(v *pb.Volume, version uint64) {

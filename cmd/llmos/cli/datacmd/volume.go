@@ -28,14 +28,14 @@ func VolumeCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs",
 		Args: clibase.RequireArgCount(0, 0, "a subcommand"),
-		Long: `Manage volumes. A volume is a directory that one task at a time can change. When the task ends, llmos
-stores the changes on two nodes, and the next task gets the files on any node.
+		Long: `Manage volumes. A volume is a directory that one task at a time can change. Every 5 minutes and when the task
+ends, llmos stores the changes on two nodes. The next task gets the files on any node.
 
 To mount a volume, use "llmos run --volume" or the "volumes" field of a job file.`,
 		Example: volumeExample,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(volumeCreateCommand(a), volumeListCommand(a), volumePullCommand(a), volumeResizeCommand(a),
+	cmd.AddCommand(volumeCreateCommand(a), volumeListCommand(a), volumePullCommand(a), volumeSaveCommand(a), volumeResizeCommand(a),
 		volumeRecoverCommand(a), volumeRemoveCommand(a))
 	return cmd
 }
@@ -122,7 +122,7 @@ func volumeResizeCommand(a *clibase.App) *cobra.Command {
 			case pb.VolumeStatus_VOLUME_STATUS_IN_USE:
 				a.Eprintf("note: job %s keeps the old limit until it restarts\n", view.Volume.Writer.JobId)
 			case pb.VolumeStatus_VOLUME_STATUS_FULL:
-				a.Eprintf("warning: no job can start, because %s\n", clibase.SanitizeLine(view.Reason))
+				a.Eprintf("warning: a job that adds files fails, because %s\n", clibase.SanitizeLine(view.Reason))
 			}
 			return a.PrintResult(&f.output, view, func() {
 				a.Printf("volume %s now has a limit of %s\n", view.Volume.Definition.Name, humanize.LimitBytes(limit))
@@ -141,7 +141,7 @@ terminal, the command asks for confirmation.`,
 		Example: "  llmos volume rm mlflow",
 	}
 	f.addFlags(cmd, volumeQueueUsage)
-	version := cmd.Flags().Uint64("version", 0, "delete only the version `N`, which a recovery has set aside")
+	version := cmd.Flags().Uint64("version", 0, "delete only the version `N`, which must not be the current one")
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("version") && *version == 0 {

@@ -27,7 +27,8 @@ func volumeListCommand(a *clibase.App) *cobra.Command {
 		Args: clibase.RequireArgCount(0, 1, "at most one volume"),
 		Long: `List the volumes that you can see. With a name or an ID, show the volume's status and its stored versions.
 
-The used space is that of the last stored version, and does not include the changes of a running task.`,
+USED is the size of the last stored version. STORED is the age of the newest clean version that has its
+copies. A volume that has not changed gets no new version.`,
 		Example: "  llmos volume ls\n  llmos volume ls mlflow",
 	}
 	f.addFlags(cmd, "list only the volumes of `QUEUE` and its child queues, or look up NAME in that queue")
@@ -86,7 +87,8 @@ func showVolumes(a *clibase.App, all []*pb.VolumeView) {
 		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", d.Name, clibase.SanitizeLine(d.Queue),
 			clibase.SanitizeLine(view.OwnerName),
 			volumeAccess(d),
-			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), formatStoredTime(a, v.StoredMs), formatVolumeStatus(view), d.Id)
+			humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes), formatStoredTime(a, view.ProtectedMs), formatVolumeStatus(view),
+			d.Id)
 	}
 	_ = w.Flush()
 	a.PrintData("%s", text.String())
@@ -100,10 +102,18 @@ func volumeAccess(d *pb.VolumeDefinition) string {
 }
 
 func formatVolumeStatus(view *pb.VolumeView) string {
-	if view.Status == pb.VolumeStatus_VOLUME_STATUS_IN_USE {
-		return "in use by " + clibase.SanitizeLine(view.Volume.Writer.GetJobId())
+	if view.Status != pb.VolumeStatus_VOLUME_STATUS_IN_USE {
+		return strings.ToLower(strings.TrimPrefix(view.Status.String(), "VOLUME_STATUS_"))
 	}
-	return strings.ToLower(strings.TrimPrefix(view.Status.String(), "VOLUME_STATUS_"))
+	v := view.Volume
+	text := "in use by " + clibase.SanitizeLine(v.Writer.GetJobId())
+	if v.SaveError != "" {
+		text += ", cannot be saved"
+	}
+	if v.UsedBytes > v.Definition.LimitBytes {
+		text += ", full"
+	}
+	return text
 }
 
 func formatStoredTime(a *clibase.App, ms int64) string {
@@ -125,16 +135,34 @@ func showVolume(a *clibase.App, view *pb.VolumeView) {
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	_, _ = fmt.Fprintln(w, "\nVERSION\tSIZE\tCOPIES\tSTORED\tROLE")
 	for _, version := range view.Versions {
-		role := "set aside by a recovery"
-		switch version.Version {
-		case view.Volume.Version:
-			role = "current"
-		case view.Volume.PreviousVersion:
-			role = "kept until the current version has two copies"
-		}
-		_, _ = fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%s\n", version.Version, humanize.Bytes(version.SizeBytes), len(version.NodeIds),
-			formatStoredTime(a, version.CreatedMs), role)
+		size := cmp.Or(version.Volume.GetUsedBytes(), version.SizeBytes)
+		_, _ = fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%s\n", version.Version, humanize.Bytes(size), len(version.NodeIds),
+			formatStoredTime(a, version.CreatedMs), describeVersionRole(a, view, version))
 	}
 	_ = w.Flush()
 	a.PrintData("%s", text.String())
+}
+
+// describeVersionRole returns why llmos keeps a version.
+func describeVersionRole(a *clibase.App, view *pb.VolumeView, version *pb.ArtifactVersion) (role string) {
+	s := version.Volume
+	switch {
+	case version.Version == view.Volume.Version:
+		role = "current"
+	case version.Version == view.Volume.PreviousVersion:
+		role = "kept until a newer clean version has its copies"
+	case s == nil || s.SetAside:
+		role = "set aside by a recovery"
+	case s.ExpiresMs > 0:
+		role = "history, expires in " + clibase.FormatDuration(max(time.UnixMilli(s.ExpiresMs).Sub(a.Now()), 0))
+	default:
+		role = "history"
+	}
+	if s.GetUnclean() {
+		role += "; unclean, because the host crashed"
+	}
+	if s.GetCrashedMs() > 0 {
+		role += "; last clean version before a crash"
+	}
+	return role
 }

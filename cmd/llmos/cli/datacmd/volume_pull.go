@@ -41,7 +41,7 @@ func volumePullCommand(a *clibase.App) *cobra.Command {
 		Long: `Download the files of a volume into the new directory DIR, which defaults to the volume's name. The
 directory appears only after the download is complete.
 
-While a task uses the volume, only an earlier version is stored. Select that version with --version.`,
+While a task uses the volume, select a version with --version. To list the versions, run "llmos volume ls NAME".`,
 		Example: "  llmos volume pull mlflow\n  llmos volume pull mlflow --version 3 old-mlflow",
 	}
 	f.addFlags(cmd, volumeQueueUsage)

@@ -25,10 +25,13 @@ type volumeRecoverFlags struct {
 func volumeRecoverCommand(a *clibase.App) *cobra.Command {
 	var f volumeRecoverFlags
 	cmd := &cobra.Command{
-		Use: "recover [NAME]", Short: "Continue with the last stored version of a volume",
+		Use: "recover [NAME]", Short: "Continue with a stored version of a volume",
 		Long: `Make a volume usable again without the node that has its newest files. The command shows the age of the
 version that the next task gets, and asks for confirmation. If the node returns, llmos stores its files as
 a separate version, which you can download or select with --version.
+
+With --version, the command also returns an idle volume to a version of its history. The newest files
+stay stored as a separate version.
 
 After a restore of the cluster, no task gets a volume until you run this command. Wait until all nodes
 have reconnected first, because they report the files that the backup lacks.`,

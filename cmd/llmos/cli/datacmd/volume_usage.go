@@ -1,6 +1,7 @@
 package datacmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -38,8 +39,12 @@ func fetchVolumeUsage(ctx context.Context, s *clibase.Session) ([]queueVolumeUsa
 		if v.NodeId != "" {
 			u.Disks += v.UsedBytes
 		}
-		for _, version := range view.Versions {
-			u.Disks += version.SizeBytes * int64(len(version.NodeIds))
+		for i, version := range view.Versions {
+			bytes := cmp.Or(version.Volume.GetUsedBytes(), version.SizeBytes)
+			if isOldest := i == len(view.Versions)-1; !isOldest && version.Volume != nil { // versions share files
+				bytes = version.Volume.AddedBytes
+			}
+			u.Disks += bytes * int64(len(version.NodeIds))
 		}
 	}
 	return usage, err

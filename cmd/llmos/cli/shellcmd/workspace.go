@@ -19,9 +19,8 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
-	"llmos/proto/volumes"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
-	"llmos/transport/dirarchive"
 )
 
 // This file implements `llmos workspace`, which runs a shell whose home directory is a personal volume.
@@ -127,7 +126,7 @@ func dropMissingSecret(a *clibase.App, spec *pb.JobSpec, err error) bool {
 
 // findWorkspace returns the volume of a workspace, and the workspace's pending or running job. Both can be nil.
 func findWorkspace(ctx context.Context, s *clibase.Session, f *workspaceFlags, name string) (*pb.Volume, *pb.Job, error) {
-	view, _, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, name, cmp.Or(f.run.Spec.Schedule.Queue, s.ContextQueue()))
+	view, err := getWorkspaceVolume(ctx, s, f, name, cmp.Or(f.run.Spec.Schedule.Queue, s.ContextQueue()))
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
 		if f.run.Spec.Schedule.Queue != "" {
 			return nil, nil, nil
@@ -174,11 +173,13 @@ func findWorkspaceInAnyQueue(ctx context.Context, s *clibase.Session, f *workspa
 		if !d.Personal || d.Name != name {
 			continue
 		}
-		view, _, err := datacmd.GetVolume(ctx, s, f.run.Conn.Timeout, d.Id, "")
+		view, err := getWorkspaceVolume(ctx, s, f, name, d.Queue)
 		switch {
+		case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND: // another user owns the volume
+			continue
 		case err != nil:
 			return nil, err
-		case view.Volume.Workspace == nil: // only the owner gets the settings
+		case view.Volume.Definition.Id != d.Id || view.Volume.Workspace == nil:
 			continue
 		case found != nil:
 			return nil, clibase.InvalidInputf("queues %s and %s both have your workspace %s", found.Volume.Definition.Queue, d.Queue, name).
@@ -217,8 +218,13 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 	if err := cmdutil.RejectFlags(flags, "with an existing workspace", "run: llmos volume resize "+name+" SIZE", "size"); err != nil {
 		return nil, err
 	}
+	if v.UsedBytes > v.Definition.LimitBytes {
+		a.Eprintf("warning: workspace %s uses %s and exceeds its size limit of %s; delete files, or run: llmos volume resize %[1]s SIZE\n",
+			name, humanize.Bytes(v.UsedBytes), humanize.LimitBytes(v.Definition.LimitBytes))
+	}
 	spec := proto.CloneOf(v.Workspace)
 	role := spec.Roles[0]
+	role.Volumes[0].Name = name // a restore can rename a volume
 	if !runcmd.IsInteractiveSpec(spec) || len(role.Ports) > 0 { // a notebook or a batch job has used the volume as its home
 		spec = &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Queue: spec.Queue, Priority: jobspec.DefaultPriority, Roles: spec.Roles}
 		spec.May = []string{jobspec.PermissionSubmit}
@@ -304,7 +310,7 @@ func warnIfProjectIsNotInstalled(ctx context.Context, a *clibase.App, s *clibase
 	if err != nil {
 		return err
 	}
-	isInstalled, err := hasInstalledProject(ctx, s, view, index)
+	_, isInstalled, err := readVolumeFile(ctx, s, view, index, taskconventions.VolumeInstalledFile)
 	switch {
 	case err != nil: // the only copies may be on nodes that are down; the job then waits for them
 		a.Eprintf("warning: cannot check that workspace %s has a copy of its code and packages: %v\n", home.Name, err)
@@ -315,17 +321,3 @@ func warnIfProjectIsNotInstalled(ctx context.Context, a *clibase.App, s *clibase
 	return nil
 }
 
-func hasInstalledProject(ctx context.Context, s *clibase.Session, view *pb.VolumeView, index uint64) (bool, error) {
-	if view.Volume.Version == 0 {
-		return false, nil
-	}
-	version, err := volumes.SelectVersion(view, view.Volume.Version)
-	if err != nil {
-		return false, err
-	}
-	source, err := datacmd.OpenVolumeVersion(ctx, s, version, index)
-	if err != nil {
-		return false, err
-	}
-	return dirarchive.HasTopEntry(source, taskconventions.VolumeInstalledFile)
-}

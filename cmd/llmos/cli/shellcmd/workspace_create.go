@@ -105,9 +105,7 @@ func removeVolumeIfUnused(ctx context.Context, s *clibase.Session, f *workspaceF
 	if err != nil {
 		return false, err
 	}
-	v := view.Volume
-	hasOnlyFirstContent := v.Lease == v.Version && v.StoredMs <= v.CreatedMs && v.NodeId == ""
-	if !hasOnlyFirstContent || view.Status == pb.VolumeStatus_VOLUME_STATUS_UNCONFIRMED {
+	if !isUnusedVolume(view) {
 		return false, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.run.Conn.Timeout)

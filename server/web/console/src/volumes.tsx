@@ -13,14 +13,15 @@ interface VolumeView {
     definition: { id: string; name: string; queue: string; personal: boolean; limit_bytes: string };
     writer: { job_id: string } | null;
     version: string;
-    previous_version: string;
-    stored_ms: string;
+    save_error: string;
     used_bytes: string;
   };
   status: string;
   reason: string;
   remedy: string;
-  versions: { version: string; created_ms: string }[];
+  versions: { version: string; created_ms: string; volume: { set_aside: boolean; unclean: boolean } | null }[];
+  protected_version: string;
+  protected_ms: string;
   owner_name: string;
 }
 
@@ -49,11 +50,23 @@ function Download({ view, version, text }: { view: VolumeView; version: string; 
   return <a class="button" href={address} download aria-label={`${text} of ${name}`}>{text}</a>;
 }
 
+function History({ view }: { view: VolumeView }): JSX.Element | null {
+  const history = view.versions.filter((v) => v.version !== view.volume.version && !v.volume?.set_aside);
+  if (history.length === 0) return null;
+  return <details>
+    <summary>History ({history.length})</summary>
+    {history.map((v) => <p key={v.version}>
+      <Download view={view} version={v.version} text={`Version ${v.version}`} />
+      {' '}<Ago ms={v.created_ms} />{v.volume?.unclean && ', after a crash'}
+    </p>)}
+  </details>;
+}
+
 function Actions({ view }: { view: VolumeView }): JSX.Element {
-  const { definition, version, previous_version, writer } = view.volume;
+  const { definition, version, writer } = view.volume;
   // The text names the version if a node may have newer files, so that a user does not take it for the newest.
   const isNewest = !writer && view.status !== 'VOLUME_STATUS_UNCONFIRMED';
-  const others = view.versions.filter((v) => (v.version === version ? !isNewest : v.version !== previous_version));
+  const others = view.versions.filter((v) => (v.version === version ? !isNewest : v.volume?.set_aside));
   return <div class="actions">
     {isNewest && version !== '0' && <Download view={view} version="0" text="Download files" />}
     {others.map((v) => <Download key={v.version} view={view} version={v.version} text={`Download version ${v.version}`} />)}
@@ -63,9 +76,9 @@ function Actions({ view }: { view: VolumeView }): JSX.Element {
 }
 
 function Status({ view }: { view: VolumeView }): JSX.Element {
-  const { version, previous_version, writer } = view.volume;
-  const setAside = view.versions.filter((v) => v.version !== version && v.version !== previous_version);
-  const needsAction = !['VOLUME_STATUS_IN_USE', 'VOLUME_STATUS_STORING'].includes(view.status);
+  const { save_error, writer } = view.volume;
+  const setAside = view.versions.filter((v) => v.volume?.set_aside);
+  const needsAction = Boolean(save_error) || !['VOLUME_STATUS_IN_USE', 'VOLUME_STATUS_STORING'].includes(view.status);
   return <>
     <State name={word(view.status, 'VOLUME_STATUS_')} />
     {writer && <> <a href={`/jobs/${path(writer.job_id)}`}><Text of={writer.job_id} /></a></>}
@@ -76,15 +89,15 @@ function Status({ view }: { view: VolumeView }): JSX.Element {
 }
 
 function Row({ view }: { view: VolumeView }): JSX.Element {
-  const { definition, stored_ms, used_bytes, version } = view.volume;
+  const { definition, used_bytes } = view.volume;
   return <tr>
     <td><Text of={definition.name} />{definition.personal && <span class="faint"> personal</span>}</td>
     <td class="some"><Text of={definition.queue} /></td>
     <td class="some"><Text of={view.owner_name} /></td>
     <td class="status"><Status view={view} /></td>
     <td class="number some">{bytes(used_bytes)} of {bytes(definition.limit_bytes)}</td>
-    <td class="number some">{version === '0' ? 'never' : <Ago ms={stored_ms} />}</td>
-    <td><Actions view={view} /></td>
+    <td class="number some">{view.protected_version === '0' ? 'never' : <Ago ms={view.protected_ms} />}</td>
+    <td><Actions view={view} /><History view={view} /></td>
   </tr>;
 }
 

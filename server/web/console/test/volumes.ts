@@ -34,6 +34,7 @@ await shell(`
     llmos volume create $name --size 1Gi
     llmos run --wait --cpu 0.1 --volume $name -- sh -c 'cd $(env | sed -n "s/^LLMOS_VOLUME_[A-Z]*=//p"); echo old > log; seq 400000 > data'
   done
+  llmos run --wait --cpu 0.1 --volume notes -- sh -c 'echo new > $LLMOS_VOLUME_NOTES/log'
   llmos volume create empty --personal
   llmos volume resize cache 1Mi
   llmos run --name writer --cpu 0.1 --volume database -- sh -c 'echo new >> $LLMOS_VOLUME_DATABASE/log; exec sleep infinity'`);
@@ -43,7 +44,9 @@ await row('cache').getByText('llmos volume resize cache').waitFor();
 await row('notes').getByText('idle').waitFor();
 check(await row('empty').getByRole('link').count() === 0, 'a volume without a stored version has a download link');
 await page.reload();
-await checkDownload('notes', /^Download files/, 'old\n');
+await checkDownload('notes', /^Download files/, 'new\n');
+await row('notes').getByText('History (1)').click();
+await checkDownload('notes', /^Version 1/, 'old\n');
 await checkDownload('database', /^Download version \d+/, 'old\n');
 check(await row('database').getByText('Download files').count() === 0, 'a volume in use offers its old version as the newest files');
 await portray(page, 'volumes');
@@ -71,8 +74,8 @@ const markup = '<img src=x onerror=alert(1)><b>bold</b>';
 await page.route('**/api/v1/volumes?*', async (route) => {
   const reason = `volume cache has changes that node dev cannot store: ${markup}`;
   const definition = { id: 'v', name: 'cache', queue: 'default', personal: false, limit_bytes: '1' };
-  const volume = { definition, writer: null, version: '0', previous_version: '0', stored_ms: '0', used_bytes: '0' };
-  const view = { volume, status: 'VOLUME_STATUS_UNSTORED', reason, remedy: markup, versions: [], owner_name: markup };
+  const volume = { definition, writer: null, version: '0', save_error: '', used_bytes: '0' };
+  const view = { volume, status: 'VOLUME_STATUS_UNSTORED', reason, remedy: markup, versions: [], protected_version: '0', owner_name: markup };
   await route.fulfill({ json: { volumes: [view], more: false } });
 });
 await page.reload();

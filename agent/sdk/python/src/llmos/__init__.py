@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from ._report import evaluating, report
     from ._services import Service, serve
     from ._task import Task, epoch, init, job_dir, local_rank, local_world_size, rank, should_stop, task, world_size
-    from ._volumes import Volume, create_volume, delete_volume, pull_volume, volumes
+    from ._volumes import Volume, create_volume, delete_volume, pull_volume, save_volume, volumes
     from ._waiting import as_completed, wait_any
 
 __all__ = [
@@ -76,6 +76,7 @@ __all__ = [
     "resume_step",
     "run",
     "runs",
+    "save_volume",
     "saving",
     "serve",
     "should_save",
@@ -102,7 +103,7 @@ _NAMES_BY_MODULE = {
     "_report": ("evaluating", "report"),
     "_services": ("Service", "serve"),
     "_task": ("Task", "epoch", "init", "job_dir", "local_rank", "local_world_size", "rank", "should_stop", "task", "world_size"),
-    "_volumes": ("Volume", "create_volume", "delete_volume", "pull_volume", "volumes"),
+    "_volumes": ("Volume", "create_volume", "delete_volume", "pull_volume", "save_volume", "volumes"),
     "_waiting": ("as_completed", "wait_any"),
 }
 _MODULE_BY_NAME = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names}

@@ -1,4 +1,4 @@
-"""Creates, lists, downloads and deletes volumes."""
+"""Creates, lists, saves, downloads and deletes volumes."""
 
 from __future__ import annotations
 
@@ -66,6 +66,15 @@ def pull_volume(name: str, directory: Optional[_PathLike] = None, *, version: Op
     if directory is not None:
         arguments.append(os.fspath(directory))
     return Path(json.loads(cli_output(arguments))["path"])
+
+
+def save_volume(name: str, *, every: Optional[str] = None, queue: Optional[str] = None) -> int:
+    """Store the files that a volume has now, wait until they are on two nodes, and return the number of that version.
+
+    A task can save its own volumes. `every`, such as `"1m"`, also sets how often llmos stores the volume while a task uses it.
+    """
+    response = json.loads(cli_output(["volume", "save", "-o", "json", *flags(every=every, queue=queue), "--", name]))
+    return int(response["version"])
 
 
 def delete_volume(name: str, *, queue: Optional[str] = None) -> None:

@@ -1,0 +1,105 @@
+package volume
+
+import (
+	"context"
+	"time"
+
+	"llmos/agent/exec"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file takes versions of the volumes that tasks are using.
+
+// saveSchedule tells when the next version of a volume is due.
+type saveSchedule struct {
+	startedAt time.Time // of the last attempt, or when the task got the directory
+	endedAt   time.Time
+	request   uint64 // the last request that the node has answered
+	timer     *time.Timer
+}
+
+// scheduleSave starts the first interval of a task.
+func (m *Manager) scheduleSave(id string, now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.cancelSavesLocked(id)
+	m.saves[id] = &saveSchedule{startedAt: now, endedAt: now}
+}
+
+func (m *Manager) cancelSavesLocked(id string) {
+	if s := m.saves[id]; s != nil && s.timer != nil {
+		s.timer.Stop()
+	}
+	delete(m.saves, id)
+}
+
+// dueSave returns the schedule of a volume if a version is due, and otherwise requests a pass for that time.
+// A restarted agent has no schedule, so it takes a version at once.
+func (m *Manager) dueSave(order *pb.VolumeOrder) *saveSchedule {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	id := order.Definition.GetId()
+	if m.saves[id] == nil {
+		m.saves[id] = &saveSchedule{}
+	}
+	s := m.saves[id]
+	interval := time.Duration(order.SaveIntervalMs) * time.Millisecond
+	// A volume whose versions take longer than the interval still gets a break.
+	wait := max(time.Until(s.startedAt.Add(interval)), time.Until(s.endedAt.Add(interval/2)))
+	if wait <= 0 || order.SaveRequest != 0 && order.SaveRequest != s.request {
+		return s
+	}
+	if s.timer != nil {
+		s.timer.Stop()
+	}
+	s.timer = time.AfterFunc(wait, m.requestPass)
+	return nil
+}
+
+// saveIfDue takes and reports a version of a directory that a task is using. The caller holds the volume's lock.
+func (m *Manager) saveIfDue(ctx context.Context, d *directory, orders *pb.VolumeOrders) error {
+	order := FindOrder(orders, d.record.Definition.GetId())
+	schedule := m.dueSave(order)
+	if schedule == nil {
+		return nil
+	}
+	schedule.startedAt = time.Now()
+	schedule.request = order.SaveRequest
+	err := m.withStoreSlot(ctx, func() error { return m.save(ctx, d, orders) })
+	schedule.endedAt = time.Now()
+	if m.endOfTask(d.record.TaskID) == nil || ctx.Err() != nil { // the end of the lease stores the files
+		return nil
+	}
+	m.dueSave(order)
+	if err != nil && (order.SaveRequest > 0 || !order.HasSaveError) {
+		m.content.ReportVolume(d.record.FailureReport(orders, Save, err.Error()), d.record.Proof)
+	}
+	return err
+}
+
+func (m *Manager) save(ctx context.Context, d *directory, orders *pb.VolumeOrders) error {
+	var paused time.Duration
+	files, err := d.storeInUse(ctx, m.content.Store.Store, func(ctx context.Context, do func(context.Context) error) error {
+		defer func(start time.Time) { paused += time.Since(start) }(time.Now())
+		return exec.WhilePaused(ctx, m.site.TaskDir(d.record.TaskID), do)
+	})
+	if err != nil {
+		return err
+	}
+	digest := files.manifest.Digest()
+	defer m.content.Store.Unpin(digest)
+	if !IsNews(FindOrder(orders, d.record.Definition.GetId()), digest[:]) {
+		return nil
+	}
+	if err := d.update(func(r *Record) { r.Sequence++ }); err != nil {
+		return err
+	}
+	if err := m.reportFiles(ctx, d, d.record.Report(orders, Save), files); err != nil {
+		return err
+	}
+	m.log.Info("volume saved", "volume", d.record.Definition.GetName(), "added_bytes", files.addedBytes(), "paused", paused)
+	if !d.record.IsUnclean {
+		return nil
+	}
+	return d.update(func(r *Record) { r.IsUnclean = false })
+}
