@@ -422,7 +422,7 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.heartbeat.Reset(l.heartbeatInterval)
 		l.ackedAt, l.timeoutAllowance = l.lastReceived, serverconn.LeaderTimeoutAllowance(w.GetNodes())
 		l.log.Info("server session opened", "leader", w.GetLeaderId(), "addr", l.addr)
-		if compat.NegotiateProtocol(w.GetProtocol()) < compat.ProtocolVersion {
+		if compat.Release(w.GetProtocol()) < compat.ProtocolVersion {
 			l.log.Warn("the servers run an older release than this agent; upgrade the servers first", "leader", w.GetLeaderId())
 		}
 	case *pb.ServerMessage_Desired:

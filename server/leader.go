@@ -204,18 +204,13 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	s.log.Info("this server is no longer the leader", "term", term)
 }
 
-// initCluster writes the cluster record after a bootstrap. If the record exists and this is the
-// only server, initCluster instead raises the state version to this binary's version, unless the
-// upgrade is held. For clusters with several servers, see membership.raiseVersionIfDue.
+// initCluster writes the cluster record after a bootstrap. If the record exists, initCluster may raise
+// the state version instead.
 func (s *Server) initCluster(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, initClusterTimeout)
 	defer cancel()
-	if cluster := s.fsm.State().Cluster(); cluster != nil {
-		members, _, err := s.raft.Members()
-		if err != nil || len(members) > 1 || cluster.StateVersion >= fsm.StateVersion || s.dir.upgradeRecord().Held {
-			return err
-		}
-		return s.proposeVersionRaise(ctx, fsm.StateVersion, "")
+	if s.fsm.State().Cluster() != nil {
+		return s.raiseVersionBeforeServing(ctx)
 	}
 	meta := &pb.ClusterMeta{ClusterId: s.dir.id.ClusterID, Name: s.cfg.ClusterName, CreatedMs: s.clock.Now().UnixMilli(), StateVersion: fsm.StateVersion,
 		PrivateDefaultOutputs: true}

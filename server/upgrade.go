@@ -12,6 +12,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/autopilot"
+	"llmos/server/controller"
 )
 
 const versionRaiseTimeout = 5 * time.Second // for the command that raises the state version
@@ -30,6 +31,7 @@ func (m *membership) upgradeStatus() *pb.Upgrade {
 	if err != nil {
 		return nil
 	}
+	agents := m.server.agentVersions()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	own := &pb.ClusterStatus{Version: m.server.cfg.Version}
@@ -45,10 +47,36 @@ func (m *membership) upgradeStatus() *pb.Upgrade {
 		servers[i] = autopilot.ServerVersion{ID: o.ID, Addr: o.Addr, Reachable: w.ok, BinaryVersion: w.status.GetVersion(), MaxStateVersion: w.status.GetStateVersionKnown(),
 			SupportedFor: time.Duration(w.status.GetStateVersionKnownForMs()) * time.Millisecond, Held: w.status.GetUpgradeHeld()}
 	}
-	return autopilot.PlanUpgrade(own.StateVersion, fsm.StateVersion, servers)
+	return autopilot.PlanUpgrade(own.StateVersion, fsm.StateVersion, servers, agents)
 }
 
-// raiseVersionIfDue raises the state version once the automatic upgrade delay has passed.
+// agentVersions returns the information by which agents can block an upgrade. It queries the sessions only
+// while an upgrade is pending.
+func (s *Server) agentVersions() autopilot.Agents {
+	var releases map[string]uint32
+	if s.stateVersion() < fsm.StateVersion {
+		s.queryController(func(c *controller.Controller) { releases = c.AgentReleases() })
+	}
+	return autopilot.Agents{Nodes: s.fsm.State().Nodes(), Releases: releases, NowMS: s.Now().UnixMilli()}
+}
+
+// raiseVersionBeforeServing raises the state version of a cluster with one server, unless the upgrade is held
+// or has to wait for agents. Only an upgrade from the previous release waits, because rolling upgrades start
+// from that release. membership.raiseVersionIfDue handles all other cases.
+func (s *Server) raiseVersionBeforeServing(ctx context.Context) error {
+	current := s.stateVersion()
+	members, _, err := s.raft.Members()
+	if err != nil || len(members) > 1 || current >= fsm.StateVersion || s.dir.upgradeRecord().Held {
+		return err
+	}
+	agents := autopilot.Agents{Nodes: s.fsm.State().Nodes(), NowMS: s.Now().UnixMilli()} // no agent has a session yet
+	if _, awaited := agents.Blocking(fsm.StateVersion); len(awaited) > 0 && current >= compat.PreviousRelease {
+		return nil
+	}
+	return s.proposeVersionRaise(ctx, fsm.StateVersion, "")
+}
+
+// raiseVersionIfDue raises the state version once the automatic upgrade delay has passed and nothing blocks the upgrade.
 func (m *membership) raiseVersionIfDue(ctx context.Context) {
 	if m.server.stateVersion() >= fsm.StateVersion {
 		return

@@ -1,6 +1,6 @@
 // Package compat defines the three version numbers that keep llmos processes and data compatible.
 //
-//   - The protocol version lets processes of different releases communicate.
+//   - The protocol version tells the servers the release of an agent, a client or a gateway.
 //   - The state version keeps new fields out of the replicated state until all servers support
 //     them.
 //   - The generation separates the histories of a cluster before and after a recovery.

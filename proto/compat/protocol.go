@@ -1,21 +1,24 @@
 package compat
 
-import "strconv"
+import (
+	"fmt"
+	"strconv"
 
-// This file defines the protocol version. Two processes exchange their versions and use the lower
-// one. Adding fields or methods does not require a new version, but changing a meaning does.
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file defines the protocol version, by which agents, clients and gateways report their release.
+// A release is identified by the minor part of its number, which is also its newest state version.
 
 const (
-	// FirstProtocolVersion is the version of the first release, which sends no version.
-	FirstProtocolVersion = 1
+	// ProtocolVersion is the release of this binary.
+	ProtocolVersion = 11
+	// PreviousRelease is the oldest release whose clients and gateways the servers accept.
+	PreviousRelease = ProtocolVersion - 1
 	// GangListProtocolVersion is the first version in which an assignment can lack the lists that grow
 	// with the gang.
 	GangListProtocolVersion = 3
-	// ProtocolVersion is the version of this binary.
-	ProtocolVersion = 3
-	// maxAgentVersionLag is how many protocol versions an agent may be behind the servers. Servers
-	// are upgraded first.
-	maxAgentVersionLag = 2
 )
 
 // ProtocolMetadataKey is the gRPC metadata key for the client's protocol version.
@@ -34,24 +37,41 @@ const NoticeMetadataKey = "llmos-notice-bin"
 // as there is a new leader, so the agent need not poll.
 const UnreachableMetadataKey = "llmos-bereft"
 
-// normalizeProtocol maps a missing version (0) to FirstProtocolVersion.
-func normalizeProtocol(n uint32) uint32 { return max(n, FirstProtocolVersion) }
-
-// ParseProtocolVersion parses the values of ProtocolMetadataKey. A missing or invalid value means
-// FirstProtocolVersion, which is always supported.
-func ParseProtocolVersion(values []string) uint32 {
-	if len(values) == 1 {
-		if n, err := strconv.ParseUint(values[0], 10, 32); err == nil {
-			return normalizeProtocol(uint32(n))
-		}
+// Release returns the release of a peer that sends the given protocol version. Releases before 0.11
+// sent a counter instead. Releases 0.6 to 0.9 sent the same value, so they all count as 0.9.
+func Release(protocol uint32) uint32 {
+	switch protocol {
+	case 0, 1:
+		return 5
+	case 2:
+		return 9
+	case 3:
+		return 10
 	}
-	return FirstProtocolVersion
+	return protocol
 }
 
-// NegotiateProtocol returns the version to use with a peer of version n.
-func NegotiateProtocol(n uint32) uint32 { return min(normalizeProtocol(n), ProtocolVersion) }
+// ReleaseOfVersion returns the release in a version such as "0.10.0+2811.g292b40ef". It returns 0 if the
+// version does not start with a release number.
+func ReleaseOfVersion(version string) uint32 {
+	var major, minor uint32
+	if _, err := fmt.Sscanf(version, "%d.%d.", &major, &minor); err != nil {
+		return 0
+	}
+	return minor
+}
 
-// SupportsAgent reports whether a server assigns work to an agent, given the two protocol versions.
-func SupportsAgent(server, agent uint32) bool {
-	return normalizeProtocol(agent)+maxAgentVersionLag >= normalizeProtocol(server)
+// CheckClient returns an error if the values of ProtocolMetadataKey identify a release before
+// PreviousRelease. A caller that sends no valid version, such as curl, is accepted.
+func CheckClient(values []string) error {
+	if len(values) != 1 {
+		return nil
+	}
+	protocol, err := strconv.ParseUint(values[0], 10, 32)
+	if err != nil || Release(uint32(protocol)) >= PreviousRelease {
+		return nil
+	}
+	const format = "this client or gateway is older than llmos 0.%d, the oldest release that servers of llmos 0.%d accept"
+	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, format, PreviousRelease, ProtocolVersion).
+		Hint("upgrade llmos on this machine to 0.%d", ProtocolVersion)
 }

@@ -59,6 +59,9 @@ func (i *authInterceptor) authorizeCall(ctx context.Context, method string, req 
 	c, err := identifyCaller(ctx, i.peerIdentity)
 	c.task, c.queue = callingTaskID(ctx, c.caller), requestedQueue(req)
 	if err == nil {
+		err = checkClientRelease(ctx, c)
+	}
+	if err == nil {
 		err = authorizeMethod(method, c)
 	}
 	if err == nil && methodPolicies[method].public && !c.forwarded {
@@ -72,7 +75,7 @@ func (i *authInterceptor) authorizeCall(ctx context.Context, method string, req 
 		if !c.authenticated {
 			level = slog.LevelDebug // otherwise anyone who can reach the port could flood the log
 		}
-		i.log.Log(ctx, level, "API call rejected", "method", method, "caller", formatCaller(c), "peer", c.peer.MemberID, "protocol", c.protocol, "err", err)
+		i.log.Log(ctx, level, "API call rejected", "method", method, "caller", formatCaller(c), "peer", c.peer.MemberID, "err", err)
 		return ctx, c, err
 	}
 	return context.WithValue(ctx, callContextKey{}, c), c, nil

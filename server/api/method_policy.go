@@ -61,7 +61,6 @@ type callInfo struct {
 	authenticated bool               // the caller has a certificate
 	forwarded     bool               // forwarded by another server, which authenticated the caller
 	peer          transport.Identity // identity at the other end of the connection
-	protocol      uint32             // the client's protocol version
 	task          string             // ID of the task for which an agent calls; empty otherwise
 	queue         string             // queue that the request names, for permission errors; not validated
 }
@@ -80,7 +79,7 @@ func CallerFromContext(ctx context.Context) (id transport.Identity, ok bool) {
 // accepted only from a server.
 func identifyCaller(ctx context.Context, peerOf func(context.Context) (transport.Identity, bool)) (callInfo, error) {
 	peer, known := peerOf(ctx)
-	c := callInfo{caller: peer, authenticated: known, peer: peer, protocol: compat.ParseProtocolVersion(metadata.ValueFromIncomingContext(ctx, compat.ProtocolMetadataKey))}
+	c := callInfo{caller: peer, authenticated: known, peer: peer}
 	reported := metadata.ValueFromIncomingContext(ctx, callerMetadataKey)
 	if len(reported) == 0 {
 		return c, nil
@@ -117,6 +116,15 @@ func authorizeMethod(method string, c callInfo) error {
 		return nil
 	}
 	return permissionDenied("%s %s is not allowed to call %s", transport.RoleName(c.caller.Role), c.caller.MemberID, method)
+}
+
+// checkClientRelease rejects a client or a gateway that is older than the previous release. Calls with
+// an agent's certificate are exempt, because the running tasks of an outdated agent continue.
+func checkClientRelease(ctx context.Context, c callInfo) error {
+	if c.caller.Role == pb.MemberRole_MEMBER_ROLE_AGENT {
+		return nil
+	}
+	return compat.CheckClient(metadata.ValueFromIncomingContext(ctx, compat.ProtocolMetadataKey))
 }
 
 func permissionDenied(format string, args ...any) *fault.Error {

@@ -52,11 +52,17 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 // The Raft log's version filter detects only new fields, not new enum values. The fields that hold
 // inner jobs are as new as the framework, so the filter rejects those jobs.
 func checkFrameworkVersion(st *state.State, spec *pb.JobSpec) error {
-	if !schedulerinput.UsesRay(spec) || st.Supports(stateversion.Ray) {
+	if !usesRay(spec) || st.Supports(stateversion.Ray) {
 		return nil
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "framework: ray requires state version %d, but this cluster is at state version %d", stateversion.Ray, st.Cluster().GetStateVersion()).
 		Hint("upgrade every server, then run: llmos upgrade finish")
+}
+
+// usesRay reports whether the job or one of its roles sets framework: ray.
+func usesRay(spec *pb.JobSpec) bool {
+	return spec.GetFramework() == pb.Framework_FRAMEWORK_RAY ||
+		slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.GetFramework() == pb.Framework_FRAMEWORK_RAY })
 }
 
 // completeRoles marks the roles that do not train, if the cluster can store the marks, and adds the

@@ -6,14 +6,15 @@ import (
 
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // This file decides when to raise the cluster's state version. The version is raised one day after
 // the last server was upgraded to a binary that supports the version. Until then, servers can be
-// rolled back.
+// rolled back. The raise also waits for the agents; see upgrade_agents.go.
 
 // AutoUpgradeDelay is how long the cluster stays at its state version after all servers support a
-// newer version.
+// newer version. A cluster with one server has no delay.
 const AutoUpgradeDelay = 24 * time.Hour
 
 // ServerVersion is the leader's version information about one member of the Raft configuration.
@@ -34,7 +35,7 @@ func (s ServerVersion) effectiveMaxStateVersion() uint32 {
 // PlanUpgrade returns the status of the upgrade. current is the cluster's state version, and newest
 // is the newest version that the leader supports. Each server measures SupportedFor with its own
 // clock and the shortest duration counts, so one fast clock cannot shorten the rollback period.
-func PlanUpgrade(current, newest uint32, servers []ServerVersion) *pb.Upgrade {
+func PlanUpgrade(current, newest uint32, servers []ServerVersion, agents Agents) *pb.Upgrade {
 	u := &pb.Upgrade{StateVersion: current, StateVersionNext: newest, RaiseInMs: -1}
 	if newest <= current {
 		return u
@@ -46,7 +47,13 @@ func PlanUpgrade(current, newest uint32, servers []ServerVersion) *pb.Upgrade {
 		since = min(since, s.SupportedFor)
 	}
 	u.StateVersionNext = max(u.StateVersionNext, current)
-	if u.WaitsFor = upgradeBlocker(current, servers); u.WaitsFor != "" {
+	if len(servers) == 1 {
+		since = AutoUpgradeDelay
+	}
+	if u.WaitsFor = upgradeBlocker(current, servers); u.WaitsFor == "" {
+		waitForAgents(u, agents)
+	}
+	if u.WaitsFor != "" {
 		u.StateVersionNext = current
 		return u
 	}
@@ -75,6 +82,8 @@ func upgradeBlocker(current uint32, servers []ServerVersion) string {
 // UpgradeHint returns advice for completing an upgrade, or "" if no upgrade is pending.
 func UpgradeHint(u *pb.Upgrade) string {
 	switch {
+	case u.BlockingNodeCount > 0:
+		return humanize.UpgradeAgentsHint
 	case u.WaitsFor != "":
 		return "upgrade and start that server, or remove the server from the cluster: llmos server rm SERVER"
 	case u.StateVersionNext > u.StateVersion:

@@ -1,6 +1,7 @@
 package autopilot
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -37,7 +38,7 @@ func TestUpgradePlanWaitsUntilAllServersSupportNewVersion(t *testing.T) {
 			"server c at c:7300 is unreachable and may run an older llmos version"},
 		{"as far as the oldest can follow", 5, 8, server("c", func(s *ServerVersion) { s.MaxStateVersion = 7 }), 6, 0, false, ""},
 	} {
-		u := PlanUpgrade(c.inForce, c.newest, []ServerVersion{a, b, c.third})
+		u := PlanUpgrade(c.inForce, c.newest, []ServerVersion{a, b, c.third}, Agents{Nodes: slices.Values([]*pb.Node{})})
 		in := c.in.Milliseconds()
 		if c.in < 0 {
 			in = -1

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
 )
@@ -14,7 +15,7 @@ func newControllerWithNodes(b *testing.B, nodes int) *testController {
 	r := newTestController(b)
 	for i := range nodes {
 		id := fmt.Sprintf("n-%05d", i)
-		r.loop.Step(controller.SessionOpened{NodeID: id, Session: 1, Hello: &pb.Hello{Node: makeNode(id, 64, 8)}}, r.now)
+		r.loop.Step(controller.SessionOpened{NodeID: id, Session: 1, Hello: &pb.Hello{Node: makeNode(id, 64, 8), Protocol: compat.ProtocolVersion}}, r.now)
 	}
 	commitUntilIdle(r)
 	return r

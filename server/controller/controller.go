@@ -22,7 +22,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/netgroup"
 	"llmos/server/replication"
@@ -49,7 +48,6 @@ type Config struct {
 	PlanInterval   time.Duration    // interval between passes while jobs stay pending; default 5 s
 	VerifyEntries  uint64           // log entries that force a state hash check; default 1,000
 	Policy         scheduler.Policy // defaults that the replicated scheduler configuration overrides
-	Protocol       uint32           // agent protocol version; default compat.ProtocolVersion
 	// Interval between charges of a running task's measured GPU time; default 5 min.
 	GPUChargeInterval time.Duration
 	// Largest gang whose assignments contain the gang's lists; default 16. See gang_list.go.
@@ -76,9 +74,6 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	if c.Protocol == 0 {
-		c.Protocol = compat.ProtocolVersion
-	}
 	for _, d := range []struct {
 		field *time.Duration
 		value time.Duration

@@ -11,6 +11,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/compat"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
@@ -108,7 +109,7 @@ func (c *Controller) openSession(ev SessionOpened) {
 		c.recordTaskReady(s, r)
 	}
 	welcome := &pb.Welcome{ClusterId: c.st.Cluster().GetClusterId(), LeaderId: c.cfg.LeaderID,
-		HeartbeatMs: c.cfg.HeartbeatInterval.Milliseconds(), Protocol: c.cfg.Protocol,
+		HeartbeatMs: c.cfg.HeartbeatInterval.Milliseconds(), Protocol: compat.ProtocolVersion,
 		Generation: c.st.Cluster().GetGeneration(), GenerationTag: c.st.Cluster().GetGenerationTag()}
 	if c.cfg.ServerAddrs != nil {
 		welcome.ServerAddrs = c.cfg.ServerAddrs()
@@ -125,6 +126,7 @@ func (c *Controller) dropSession(s *session) {
 	c.dropNodeTransfers(s.node)
 	c.networks.Remove(s.node)
 	c.view.setNodeConnected(s.node, false)
+	delete(c.view.outdatedAgents, s.node)
 	c.openingSessions = slices.DeleteFunc(c.openingSessions, func(id string) bool { return id == s.node })
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
 )
@@ -54,7 +55,7 @@ func (w *clusterSimulation) findAgent(node string) *fakeAgent {
 func (w *clusterSimulation) connectAgent(a *fakeAgent) {
 	w.next++
 	a.session, a.seq, a.inbox, a.outbox, a.unacked = w.next, 0, nil, nil, map[uint64]bool{}
-	hello := &pb.Hello{Node: makeNode(a.node, 8, 2), ClusterId: "c-000000000001"}
+	hello := &pb.Hello{Node: makeNode(a.node, 8, 2), Protocol: compat.ProtocolVersion, ClusterId: "c-000000000001"}
 	for _, id := range slices.Sorted(maps.Keys(a.tasks)) {
 		hello.Tasks = append(hello.Tasks, a.taskReport(id))
 	}

@@ -31,9 +31,10 @@ func (r *testController) collectMessages() (messages []controller.SendMessage) {
 	return messages
 }
 
-// startTensorFlowGang starts one rank on each node, and returns the assignments by node ID.
+// startTensorFlowGang starts one rank on each node, and returns the assignments by node ID. The
+// cluster has the last state version at which agents without gang lists get work.
 func startTensorFlowGang(t *testing.T, ranks int, protocol uint32) (*testController, map[string]*pb.Assignment) {
-	r := newTestController(t)
+	r := newControllerAtVersion(t, compat.Release(compat.GangListProtocolVersion-1))
 	for i := range ranks {
 		r.openSession([]string{fmt.Sprintf("n-%03d/1", i), "cpu=1", fmt.Sprint("protocol=", protocol)})
 	}

@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm"
 	"llmos/fsm/stateversion"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
 )
@@ -31,7 +32,7 @@ func TestOnlyProbedNodesGetANetworkGroup(t *testing.T) {
 		if !c.isReachable {
 			node.Unreached = "no route to host"
 		}
-		hello := &pb.Hello{Node: node, AcceptsNetworkProbes: !c.isOldAgent}
+		hello := &pb.Hello{Node: node, Protocol: compat.ProtocolVersion, AcceptsNetworkProbes: !c.isOldAgent}
 		r.loop.Step(controller.SessionOpened{NodeID: node.Id, Session: 1, Hello: hello}, r.now)
 		r.runTicks(time.Second, node.Id)
 		stored := r.log.State().Node(node.Id)

@@ -29,7 +29,7 @@ func TestRunningRankMayFetchItsPartAfterAnotherPartIsLost(t *testing.T) {
 		r.known[id].CheckpointTrees = true
 		r.known[id].RestoreSupport = pb.RestoreSupport_RESTORE_SUPPORT_ON_DEMAND
 	}
-	r.runCommands("hello n-a/1 protocol=2", "hello n-b/1 protocol=2", "settle")
+	r.runCommands("hello n-a/1", "hello n-b/1", "settle")
 	submit := submitCommand(t, []string{"train", "count=2", "keep=1", "copies=1", "retries=1"})
 	submit.GetSubmitJob().Spec.Checkpoint.Restore = pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN
 	r.mustApply(submit)
@@ -41,8 +41,8 @@ func TestRunningRankMayFetchItsPartAfterAnotherPartIsLost(t *testing.T) {
 	r.runCommands(
 		`log drain_node{node_id:"n-a" drain{}}`,
 		`log drain_node{node_id:"n-b" drain{}}`,
-		"hello n-c/1 protocol=2",
-		"hello n-d/1 protocol=2",
+		"hello n-c/1",
+		"hello n-d/1",
 		"report n-a/1 2 train-1.e1.r0=FAILED",
 		"report n-b/1 2 train-1.e1.r1=FAILED",
 		"settle",
@@ -56,7 +56,7 @@ func TestRunningRankMayFetchItsPartAfterAnotherPartIsLost(t *testing.T) {
 	r.mustApply(&pb.Command{Op: &pb.Command_LoseCheckpoint{LoseCheckpoint: &pb.LoseCheckpoint{NodeId: "n-b", Checkpoint: treePart(1)}}})
 
 	got := r.runCommands(
-		"hello n-c/2 protocol=2 train-1.e2.r0=RUNNING",
+		"hello n-c/2 train-1.e2.r0=RUNNING",
 		"settle",
 		"fetch n-c/2 train-1.e1.r0@10",
 	)

@@ -72,7 +72,7 @@ func runScenarioFile(t *testing.T, file string) {
 //	submit NAME [count=1] [cpu=1] [gpus=0] [lost=ms] [retries=n] [framework=n]
 //	                submit a job, as the API would
 //	stop JOB        stop a job
-//	hello NODE/SESSION [cpu=8] [gpus=0] [name=NAME] [shared=no] [leaves=ms] [TASK=STATE ...]
+//	hello NODE/SESSION [cpu=8] [gpus=0] [name=NAME] [shared=no] [leaves=ms] [protocol=n] [TASK=STATE ...]
 //	                open an agent session
 //	report NODE/SESSION SEQ TASK=STATE ...
 //	                report task states: FAILED exits with code 1, READY is prepared but not
@@ -147,9 +147,6 @@ func (r *testController) runCommand(line string) (output string) {
 	case "ticks":
 		return r.runTicks(parseDuration(r.t, words[1]), words[2:]...)
 	case "lead":
-		if len(words) > 1 { // The optional argument is the agent protocol version of the new leader.
-			r.protocol = uint32(parseInt(r.t, words[1]))
-		}
 		r.changeLeader()
 	case "show":
 		return formatState(r.log.State())

@@ -10,6 +10,7 @@ import (
 
 	"llmos/fsm"
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
 )
@@ -25,8 +26,6 @@ type testController struct {
 	inFlight []controller.ProposeCommands
 	leaders  int
 	known    map[string]*pb.Node
-
-	protocol uint32 // the servers' agent protocol version; 0 means the current version
 }
 
 const startTimeMS = 1_700_000_000_000
@@ -48,7 +47,7 @@ func newControllerAtVersion(t testing.TB, version uint32) *testController {
 func (r *testController) changeLeader() {
 	r.leaders++
 	r.inFlight = nil
-	r.loop = controller.New(controller.Config{LeaderID: fmt.Sprintf("s-%d", r.leaders), Protocol: r.protocol,
+	r.loop = controller.New(controller.Config{LeaderID: fmt.Sprintf("s-%d", r.leaders),
 		AttemptKey: func(job string, epoch uint64) []byte { return fmt.Appendf(nil, "%s/%064d", job, epoch) }}, r.log.State(), r.now)
 }
 
@@ -178,7 +177,7 @@ func (r *testController) openSession(words []string) {
 	if n == nil {
 		n = makeNode(node, 8, 0)
 	}
-	hello := &pb.Hello{Node: n, ClusterId: "c-000000000001"}
+	hello := &pb.Hello{Node: n, Protocol: compat.ProtocolVersion, ClusterId: "c-000000000001"}
 	for _, word := range words[1:] {
 		key, value, _ := strings.Cut(word, "=")
 		switch key {

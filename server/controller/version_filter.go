@@ -7,22 +7,16 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/stateversion"
-	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
-// agentTooOldReason is the unfit reason for a node whose agent release is no longer supported. The
-// node gets no new tasks, but running tasks continue.
-const agentTooOldReason = "the agent is more than two releases older than the servers; upgrade llmos on this node"
-
-// filterNodeByVersion adapts a node report to the cluster's versions. A node with an unsupported
-// agent is marked as unfit. Before stateversion.Departure, a departing node is marked as unfit.
-// Before stateversion.Hooks, so is a node whose prolog or epilog has failed.
-func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
-	served := compat.SupportsAgent(c.cfg.Protocol, agent)
+// filterNodeByVersion adapts a node report to the cluster's state version. Before
+// stateversion.Departure, a departing node is marked as unfit. Before stateversion.Hooks, so is a node
+// whose prolog or epilog has failed.
+func (c *Controller) filterNodeByVersion(n *pb.Node) *pb.Node {
 	undrained := n.GetDeparture() != nil && !c.st.Supports(stateversion.Departure)
 	hookFailed := n.GetHookFailure() != nil && n.HookFailure.Hook != pb.Hook_HOOK_HEALTH_CHECK && !c.st.Supports(stateversion.Hooks)
-	if n == nil || served && !undrained && !hookFailed {
+	if n == nil || !undrained && !hookFailed {
 		return n
 	}
 	n = proto.CloneOf(n)
@@ -31,9 +25,6 @@ func (c *Controller) filterNodeByVersion(agent uint32, n *pb.Node) *pb.Node {
 	}
 	if hookFailed && n.Unfit == "" {
 		n.Unfit = n.HookFailure.Message
-	}
-	if !served && n.Unfit == "" {
-		n.Unfit = agentTooOldReason
 	}
 	return n
 }
@@ -50,11 +41,13 @@ func (c *Controller) queueRegistration(s *session, kind reportKind, reports []*p
 	node := withOrphans(s.inventory, s.unlistedOrphans)
 	c.trackNetworkGroup(s)
 	node = withNetworkGroup(node, c.networks.Group(s.node))
-	node = c.filterNodeByVersion(s.agentProtocol, node)
+	node = c.filterNodeByVersion(node)
+	node = c.markOutdatedAgent(s, node)
 	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: kind, register: node, listedOrphans: s.inventory.GetStrays(), reports: reports})
 }
 
 // reportInventoriesAgain records the fields of the nodes that an earlier state version had to omit.
+// It also marks the agents that the new state version makes outdated.
 func (c *Controller) reportInventoriesAgain() {
 	for _, id := range slices.Sorted(maps.Keys(c.sessions)) {
 		if s := c.sessions[id]; s.inventory != nil {

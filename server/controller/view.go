@@ -17,6 +17,8 @@ type schedulerView struct {
 	liveSessions map[string]bool  // IDs of the nodes with a live session
 	nodeByID     map[string]*nodeEntry
 	sortedNodes  []*nodeEntry // sorted by node ID, like the state's tables
+	// outdatedAgents has the IDs of the connected nodes whose agents are older than the state version.
+	outdatedAgents map[string]bool
 	// jobs holds the unfinished jobs that are not in the backlog, by ID. The job lists below
 	// contain only these jobs.
 	jobs map[string]*jobEntry
@@ -93,7 +95,8 @@ type jobArrival struct {
 }
 
 func newSchedulerView() *schedulerView {
-	return &schedulerView{nodeByID: map[string]*nodeEntry{}, jobs: map[string]*jobEntry{}, liveSessions: map[string]bool{}}
+	return &schedulerView{nodeByID: map[string]*nodeEntry{}, jobs: map[string]*jobEntry{}, liveSessions: map[string]bool{},
+		outdatedAgents: map[string]bool{}}
 }
 
 // setNodeConnected records whether a node has a live session. A node without a session cannot
@@ -117,6 +120,7 @@ func (s *schedulerView) setNodeConnected(id string, live bool) {
 func (s *schedulerView) refreshNodeStatus(e *nodeEntry) {
 	s.version++
 	e.value.Version = s.version
+	e.value.Outdated = e.value.Unfit && s.outdatedAgents[e.node.Id]
 	e.value.Status = toSchedulerNodeStatus(e.node.State)
 	if e.value.Status == scheduler.NodeReady && !s.liveSessions[e.node.Id] {
 		e.value.Status = scheduler.NodeUnreachable

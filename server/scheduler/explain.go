@@ -115,7 +115,7 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 	if job.Where != nil {
 		defer empty.enableNodes(empty.disableNodesOutside(empty.evaluateCondition(job.Where).nodes))
 	}
-	var unreachable, drained, unfit []string
+	var unreachable, drained, unfit, outdated []string
 	var hookDrained *Node
 	unhealthy := 0
 	for i := range fc.specs {
@@ -123,6 +123,9 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 		switch {
 		case n.Status != NodeReady:
 			unreachable = append(unreachable, n.displayName())
+			continue
+		case n.Outdated:
+			outdated = append(outdated, n.displayName())
 			continue
 		case n.Unfit:
 			unfit = append(unfit, n.displayName())
@@ -140,9 +143,10 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 			}
 		}
 	}
-	away := humanize.UnavailableNodes(unreachable, drained, unfit)
-	if len(unreachable)+len(drained)+len(unfit) == len(fc.specs) {
-		return PendingReason{Cause: CauseNotReady, Text: "no node is ready: " + away, Remedy: humanize.UnavailableNodesHint(unreachable, drained)}.withHookFailure(hookDrained)
+	away := humanize.UnavailableNodes(unreachable, drained, unfit, outdated)
+	if len(unreachable)+len(drained)+len(unfit)+len(outdated) == len(fc.specs) {
+		remedy := humanize.UnavailableNodesHint(unreachable, drained, outdated)
+		return PendingReason{Cause: CauseNotReady, Text: "no node is ready: " + away, Remedy: remedy}.withHookFailure(hookDrained)
 	}
 	missing := false
 	for _, g := range empty.taskGroupsWithCounts(job, minRoleCounts(job)) {
@@ -154,6 +158,8 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 	case len(drained) > 0:
 		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
 			Remedy: "restore these nodes or add nodes; to undo a drain, run: llmos drain NODE --undo"}.withHookFailure(hookDrained)
+	case len(outdated) > 0:
+		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away, Remedy: humanize.UpgradeAgentsHint}
 	case len(unfit) > 0:
 		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
 			Remedy: "find the problem with llmos nodes, fix it, and then run: llmos repair NODE"}

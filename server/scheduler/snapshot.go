@@ -67,7 +67,8 @@ type Node struct {
 	MemReserved        int64           // bytes reserved for the system, not included in Memory
 	DiskTaken          int64           // bytes used by files that belong to no task; already subtracted from DiskFree
 	HookFailure        string          // the failure of a site hook that drained the node; implies Drained
-	Unfit              bool            // the agent reports a hardware error; implies Drained
+	Unfit              bool            // the node has a problem, such as a hardware error; implies Drained
+	Outdated           bool            // the agent is older than the cluster's state version; implies Unfit
 	Rented             bool            // the node belongs to a node pool, which deletes the node when it is idle
 	NoContainerRuntime bool            // the node cannot run container images
 	Artifacts          []InputArtifact // artifacts stored on the node, by ID

@@ -27,7 +27,7 @@ func JobFromSpec(spec *pb.JobSpec) scheduler.Job {
 		}
 		v.Where, v.OnePerNode = withWholeNodeRequirement(v.Where, spec), p.OnePerNode
 	}
-	v.Where = withAgentRequirement(withHostRequirements(v.Where, spec.GetRoles()), spec)
+	v.Where = withHostRequirements(v.Where, spec.GetRoles())
 	worldSize := int64(0)
 	for _, r := range spec.GetRoles() {
 		worldSize += int64(r.Count)

@@ -33,7 +33,7 @@ func TestJobGetsTPUOnlyIfItRequestsTPUModel(t *testing.T) {
 }
 
 func TestNodeLabelsMergeCustomAndBuiltInLabels(t *testing.T) {
-	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, CheckpointTrees: true, Sandbox: &pb.NodeSandbox{}, TaskNetwork: &pb.TaskNetwork{},
+	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, CheckpointTrees: true,
 		Labels: map[string]string{"os": "mine", "rack": "r7"}}
 	got := NodeLabels(n)
 	if len(got) != 4 || got[labelNodeSize] == "" || got["os"] != "mine" || got["cpu_model"] != "EPYC" || got["rack"] != "r7" || len(n.Labels) != 2 {

@@ -96,12 +96,6 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if !n.GetCheckpointTrees() {
 		labels[labelNoCheckpointTrees] = ""
 	}
-	if !stagesArrayInputs(n) {
-		labels[labelNoArrayInputs] = ""
-	}
-	if hasOldAgent(n) {
-		labels[labelOldAgent] = ""
-	}
 	addReachabilityLabels(n, labels)
 	return labels
 }

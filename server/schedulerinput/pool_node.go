@@ -38,7 +38,7 @@ func PoolNode(st *state.State, p *pb.Pool) *pb.Node {
 func NodeWithShape(s *pb.PoolSpec) *pb.Node {
 	n := &pb.Node{CpuMilli: s.CpuMilli, MemoryBytes: s.MemoryBytes, Labels: state.PoolLabels(s), PortMin: assumedPortMin, PortMax: assumedPortMax,
 		TaskUser: assumedTaskUser, Folders: []*pb.HostFolder{{Path: "/"}}, Engine: &pb.ContainerEngine{Kind: "apptainer", FileRunner: "apptainer"},
-		BoundsNetwork: true, IsolatesQueues: true, CheckpointTrees: true, Sandbox: &pb.NodeSandbox{}, TaskNetwork: &pb.TaskNetwork{}}
+		BoundsNetwork: true, IsolatesQueues: true, CheckpointTrees: true}
 	memory := int64(assumedGPUMemoryBytes)
 	if gib, err := strconv.ParseUint(strings.TrimSuffix(s.GpuModel[strings.LastIndex(s.GpuModel, "-")+1:], "GB"), 10, 16); err == nil && strings.HasSuffix(s.GpuModel, "GB") {
 		memory = int64(gib) << 30

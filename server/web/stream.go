@@ -31,10 +31,13 @@ const (
 	browserRetryMS    = 250              // reconnect delay for browsers, whose default is several seconds
 )
 
-// rpcContext returns the context for an in-process call. The metadata has this release's protocol
-// version and the request's task header.
+// rpcContext returns the context for an in-process call. The metadata has the request's protocol
+// version and task header.
 func rpcContext(r *http.Request) context.Context {
-	return metadata.NewIncomingContext(r.Context(), metadata.Pairs(compat.ProtocolMetadataKey, strconv.Itoa(compat.ProtocolVersion), compat.TaskMetadataKey, r.Header.Get(compat.TaskMetadataKey)))
+	md := metadata.Pairs(
+		compat.ProtocolMetadataKey, r.Header.Get(compat.ProtocolMetadataKey),
+		compat.TaskMetadataKey, r.Header.Get(compat.TaskMetadataKey))
+	return metadata.NewIncomingContext(r.Context(), md)
 }
 
 // streamWriter writes a streaming response as JSON lines, server-sent events or plain text. The

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/wait"
@@ -110,7 +111,7 @@ func (a *Agent) dial(addr string, tasks []*pb.TaskReport) *Session {
 		s.ended = err
 		return s
 	}
-	hello := &pb.Hello{Node: a.Node, Tasks: tasks, ClusterId: a.creds.Identity().ClusterID}
+	hello := &pb.Hello{Node: a.Node, Protocol: compat.ProtocolVersion, Tasks: tasks, ClusterId: a.creds.Identity().ClusterID}
 	_ = s.stream.Send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: hello}}) // Recv returns the cause of a failure
 	go s.receive()
 	return s

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"llmos/fsm"
+	"llmos/proto/compat"
 	"llmos/test/harness/fixture"
 	"llmos/test/harness/rig"
 )
@@ -35,8 +35,10 @@ func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
 			r.checkArtifactTransfersBetweenAgents("old-to-new", released, current)
 			r.checkArtifactTransfersBetweenAgents("new-to-old", current, released)
 
+			if base.StateVersion < compat.PreviousRelease {
+				return // a current server would raise the state version, and the released agent would get no work
+			}
 			r.restartWithBinary(c.Servers[0], r.current)
-			c.WaitForStdout(fmt.Sprintf("state version %d, the newest", fsm.StateVersion), "upgrade")
 			c.MustRun("keys", "rotate", "content")
 			r.checkArtifactTransfersBetweenAgents("rotated-old-to-new", released, current)
 			r.checkArtifactTransfersBetweenAgents("rotated-new-to-old", current, released)

@@ -7072,9 +7072,13 @@ type Upgrade struct {
 	// True if HoldUpgrade is holding the state version.
 	Held bool `protobuf:"varint,4,opt,name=held,proto3" json:"held,omitempty"`
 	// Why the upgrade is blocked, in one sentence. Empty if the upgrade is not blocked.
-	WaitsFor      string `protobuf:"bytes,5,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WaitsFor string `protobuf:"bytes,5,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// Names of up to 10 nodes whose agents block the upgrade. Empty while a server blocks the upgrade.
+	BlockingNodes []string `protobuf:"bytes,3400,rep,name=blocking_nodes,json=blockingNodes,proto3" json:"blocking_nodes,omitempty"`
+	// Number of all nodes whose agents block the upgrade.
+	BlockingNodeCount int32 `protobuf:"varint,3401,opt,name=blocking_node_count,json=blockingNodeCount,proto3" json:"blocking_node_count,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Upgrade) Reset() {
@@ -7140,6 +7144,20 @@ func (x *Upgrade) GetWaitsFor() string {
 		return x.WaitsFor
 	}
 	return ""
+}
+
+func (x *Upgrade) GetBlockingNodes() []string {
+	if x != nil {
+		return x.BlockingNodes
+	}
+	return nil
+}
+
+func (x *Upgrade) GetBlockingNodeCount() int32 {
+	if x != nil {
+		return x.BlockingNodeCount
+	}
+	return 0
 }
 
 type FinishUpgradeRequest struct {
@@ -8149,13 +8167,15 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x05hooks\x18\xec\x0e \x01(\v2\x14.llmos.v1.HookStatusR\x05hooks\x1aB\n" +
 	"\x14SandboxProblemsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xad\x01\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\x86\x02\n" +
 	"\aUpgrade\x12#\n" +
 	"\rstate_version\x18\x01 \x01(\rR\fstateVersion\x12,\n" +
 	"\x12state_version_next\x18\x02 \x01(\rR\x10stateVersionNext\x12\x1e\n" +
 	"\vraise_in_ms\x18\x03 \x01(\x03R\traiseInMs\x12\x12\n" +
 	"\x04held\x18\x04 \x01(\bR\x04held\x12\x1b\n" +
-	"\twaits_for\x18\x05 \x01(\tR\bwaitsFor\"\x16\n" +
+	"\twaits_for\x18\x05 \x01(\tR\bwaitsFor\x12&\n" +
+	"\x0eblocking_nodes\x18\xc8\x1a \x03(\tR\rblockingNodes\x12/\n" +
+	"\x13blocking_node_count\x18\xc9\x1a \x01(\x05R\x11blockingNodeCount\"\x16\n" +
 	"\x14FinishUpgradeRequest\"\x88\x01\n" +
 	"\x13RemoveServerRequest\x12\x1d\n" +
 	"\x06server\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06server\x12\x18\n" +

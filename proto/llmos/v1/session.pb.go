@@ -407,7 +407,8 @@ type Hello struct {
 	// Index of the newest Desired message in the agent's journal.
 	SeenIndex uint64 `protobuf:"varint,3,opt,name=seen_index,json=seenIndex,proto3" json:"seen_index,omitempty"`
 	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The agent's protocol version. Both sides use the lower of the two versions.
+	// The agent's protocol version, which identifies its release. The node gets no new tasks if that
+	// release is older than the cluster's state version.
 	Protocol uint32 `protobuf:"varint,70,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Hostname of the agent's machine.
 	Host string `protobuf:"bytes,260,opt,name=host,proto3" json:"host,omitempty"`

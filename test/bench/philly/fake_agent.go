@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
 	"llmos/transport"
@@ -61,7 +62,7 @@ func joinFakeAgent(ctx context.Context, cluster *rig.Cluster, cpus int64) (*fake
 	}
 	node := &pb.Node{Id: id, Name: "bench", Addr: "127.0.0.1:1", BootId: "boot", CpuMilli: cpus * 1000, MemoryBytes: 4 << 40,
 		PortMin: 20000, PortMax: 29999, NumaNodes: 1}
-	hello := &pb.Hello{Node: node, ClusterId: joined.Credentials.Identity().ClusterID}
+	hello := &pb.Hello{Node: node, Protocol: compat.ProtocolVersion, ClusterId: joined.Credentials.Identity().ClusterID}
 	if err := h.stream.Send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: hello}}); err != nil {
 		h.close()
 		return nil, fmt.Errorf("say hello: %w", err)

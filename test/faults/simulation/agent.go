@@ -59,6 +59,8 @@ type Agent struct {
 	orphans   []*pb.Stray
 	gangLists map[string]*pb.GangList // by attemptName
 
+	isOutdated bool // the session reported an old release, so the node gets no new tasks
+
 	// The reconciler runs again when the tasks differ from planned, or at planAt.
 	planned []reconcile.ObservedTask
 	planAt  time.Time
@@ -78,6 +80,10 @@ func NewAgent(servers *Servers, nodeID string, host Host) *Agent {
 // IsConnected reports whether a node has a session.
 func (s *Servers) IsConnected(nodeID string) bool { return s.sessions[nodeID] != nil }
 
+func (s *Servers) hasOldAgents() bool {
+	return s.options.HasOldAgents && s.w.Now() < s.options.FaultsUntil
+}
+
 // Disconnect drops a node's messages in flight. The leader notices only sometimes.
 func (s *Servers) Disconnect(nodeID string) {
 	closed := s.sessions[nodeID]
@@ -92,6 +98,10 @@ func (a *Agent) session() *session { return a.servers.sessions[a.nodeID] }
 // Receive connects if the agent can reach the servers, handles some messages and reconciles the tasks.
 func (a *Agent) Receive(canConnect bool) {
 	w := a.servers.w
+	if a.isOutdated && !a.servers.hasOldAgents() { // the agent is upgraded
+		a.isOutdated = false
+		a.servers.Disconnect(a.nodeID)
+	}
 	if a.session() == nil && canConnect && a.servers.Leader != nil && w.HappensAboutEvery(time.Second) {
 		a.connect()
 	}
@@ -133,7 +143,8 @@ func (a *Agent) connect() {
 		hello.Tasks = append(hello.Tasks, a.host.TaskReport(t.Assignment.Task.Id))
 	}
 	a.servers.lastSession++
-	if a.servers.options.HasOldAgents && a.servers.lastSession%3 == 0 {
+	a.isOutdated = a.servers.hasOldAgents() && a.servers.lastSession%3 == 0
+	if a.isOutdated {
 		hello.Protocol = compat.GangListProtocolVersion - 1
 	} else {
 		hello.AcceptsPartialHoldings = true

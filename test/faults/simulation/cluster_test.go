@@ -151,7 +151,7 @@ func runCluster(w *World, covered coverage) {
 		c.checkRejectedEvaluationKeepsCheckpoint()
 	}
 	c.checkVolumesStayOnTheirNodes()
-	if c.Seed%4 == 2 && !c.options.HasOldAgents {
+	if c.Seed%4 == 2 {
 		c.checkGangsBehindNAT()
 	}
 	if c.Seed%8 == 3 {

@@ -27,7 +27,7 @@ type ServerOptions struct {
 	// Batches makes the leader act like a busy one. The controller then processes the events of a tick
 	// together, and several proposals share a log entry.
 	Batches bool
-	// HasOldAgents makes every third session use an older protocol.
+	// HasOldAgents makes every third session before FaultsUntil come from an outdated agent.
 	HasOldAgents bool
 	// VerifyEvery is the number of commands between two checks of the replication plan.
 	VerifyEvery int

@@ -10,7 +10,7 @@ import (
 
 // TestSDKHasTheVersionNumber checks a copy of the number, because tasks get only the SDK's Python files.
 func TestSDKHasTheVersionNumber(t *testing.T) {
-	const file = "../../agent/sdk/python/src/llmos/__init__.py" // relative to docs/reference
+	const file = "../../agent/sdk/python/src/llmos/_version.py" // relative to docs/reference
 	text, err := os.ReadFile(referencePath(file))
 	if err != nil {
 		t.Fatal(err)

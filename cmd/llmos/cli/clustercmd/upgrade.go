@@ -21,10 +21,12 @@ upgrade and restart the agents one at a time. Jobs keep running during the upgra
 
 Until the upgrade is finalized, new features are disabled and you can roll back any server to the
 previous binary. llmos finalizes the upgrade 24 hours after the last server was upgraded. To
-finalize the upgrade immediately, run "llmos upgrade finish".`
+finalize the upgrade immediately, run "llmos upgrade finish". In both cases, the agents must be
+upgraded first. This command names the nodes that block the upgrade.`
 
-const upgradeFinishLong = `Finalize the upgrade and enable the features of the new version. All servers must already run the
-new binary. After you finalize the upgrade, you cannot roll back a server to the previous binary.`
+const upgradeFinishLong = `Finalize the upgrade and enable the features of the new version. All servers and agents must
+already run the new binary. After you finalize the upgrade, you cannot roll back a server to the
+previous binary.`
 
 const upgradeHoldLong = `Prevent llmos from finalizing the upgrade automatically after 24 hours. You can roll back servers to
 the previous binary until you run "llmos upgrade finish".`
@@ -109,6 +111,8 @@ func newUpgradeSubcommand(a *clibase.App, use, short, long, example string,
 // formatUpgradeStatus describes the progress of an upgrade in one sentence.
 func formatUpgradeStatus(u *pb.Upgrade) string {
 	switch {
+	case u.BlockingNodeCount > 0:
+		return fmt.Sprintf("state version %d until all agents are upgraded: %s", u.StateVersion, u.WaitsFor)
 	case u.WaitsFor != "":
 		return fmt.Sprintf("state version %d until all servers are upgraded: %s", u.StateVersion, u.WaitsFor)
 	case u.StateVersionNext <= u.StateVersion:

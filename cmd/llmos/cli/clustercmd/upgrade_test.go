@@ -19,6 +19,8 @@ func TestUpgradeStatusDescribesStateVersion(t *testing.T) {
 			"state version 5; all servers support version 6, but the upgrade is on hold; to finalize the upgrade, run: llmos upgrade finish"},
 		{&pb.Upgrade{StateVersion: 5, StateVersionNext: 5, RaiseInMs: -1, WaitsFor: "server b is away"},
 			"state version 5 until all servers are upgraded: server b is away"},
+		{&pb.Upgrade{StateVersion: 5, StateVersionNext: 5, RaiseInMs: -1, WaitsFor: "gpu-1 is old", BlockingNodeCount: 1},
+			"state version 5 until all agents are upgraded: gpu-1 is old"},
 	} {
 		if got := formatUpgradeStatus(c.u); got != c.want {
 			t.Errorf("formatUpgradeStatus() = %q, want %q", got, c.want)

@@ -28,6 +28,8 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING, Any, List
 
+from ._version import __version__ as __version__
+
 if TYPE_CHECKING:
     from ._checkpoint import StaleAttemptError, checkpoint_dir, checkpoint_saved, resume_path, resume_step, saving, should_save
     from ._client import Job, Result, run
@@ -87,8 +89,6 @@ __all__ = [
     "wait_any",
     "world_size",
 ]
-
-__version__ = "0.11.0"  # make docs copies the number from the file VERSION
 
 # __getattr__ imports the module of a public name on first use. Each submitted function runs in a
 # new process, and importing modules that the function does not need would delay its start.

@@ -13,6 +13,7 @@ from typing import Any, Callable, Dict, List, Mapping, Optional, Sequence, Tuple
 from ._cli import run_cli
 from ._credentials import AgentSocket, Credentials, context_dir, load_from_directory, load_from_token
 from ._error import LlmosError
+from ._version import __version__
 
 _READ_TIMEOUT_S = 45.0  # longer than the 15 seconds between the heartbeats of an idle stream
 _RETRY_TIMEOUT_S = 10.0  # how long to retry a request; longer than a leader election
@@ -24,6 +25,8 @@ _MAX_IDLE_CONNECTIONS = 8  # maximum number of connections that stay open for re
 _RENEW_AFTER_S = 7 * 24 * 3600.0
 
 _RETRY_STATUSES = (503, 504)  # HTTP statuses after which the client retries a request
+# Reports the SDK's release, so that newer servers can reject an outdated SDK with a clear error.
+_RELEASE_HEADER = {"Llmos-Protocol": __version__.split(".")[1]}
 
 _T = TypeVar("_T")
 
@@ -130,7 +133,7 @@ class ApiClient:
                 connection, reused = self._get_connection()
                 if deadline is not None:
                     connection.sock.settimeout(max(0.001, min(_READ_TIMEOUT_S, deadline - time.monotonic())))
-                connection.request(method, "/api/v1" + path, body, {**self._credentials.headers, **headers})
+                connection.request(method, "/api/v1" + path, body, {**_RELEASE_HEADER, **self._credentials.headers, **headers})
                 response = connection.getresponse()
                 if response.status == 200:
                     return read_response(response)
