@@ -178,7 +178,9 @@ func unpackFixture(t *testing.T, r release, members ...string) (fixtureDir strin
 // startFromFixture starts the current binary on the stored data directories of a release.
 func startFromFixture(t *testing.T, r release) *fixture.Cluster {
 	t.Helper()
-	return startFromUnpackedFixture(t, unpackFixture(t, r))
+	c := startFromUnpackedFixture(t, unpackFixture(t, r))
+	c.WaitForStdout(fmt.Sprintf("state version %d, the newest", fsm.StateVersion), "upgrade") // the finish waits for the agent
+	return c
 }
 
 // startFromUnpackedFixture starts the current binary on a directory from unpackFixture.
