@@ -455,11 +455,14 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 // them.
 func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []reconcile.Action) {
 	var toJournal []*pb.Assignment
+	onFullDisk := map[string]bool{} // by task ID
 	for i, a := range actions {
 		if a.Kind == reconcile.Start && sup.devices != nil {
 			if reason := sup.devices.RejectionReason(a.Assignment); reason != "" {
 				sup.log.Warn("task rejected", "task", a.TaskID, "reason", reason)
 				actions[i].Kind, actions[i].Reason = reconcile.SkipStart, reason
+			} else if sup.devices.PrepareDiskFor(a.Assignment) {
+				onFullDisk[a.TaskID] = true
 			}
 		}
 		if a.Kind == reconcile.Start || a.Kind == reconcile.SkipStart {
@@ -496,6 +499,7 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 			stagingCtx, cancelStaging := context.WithCancel(ctx)
 			t.cancelStaging = cancelStaging
 			r := sup.newTaskRunner(t)
+			r.startsOnFullDisk = onFullDisk[id]
 			r.hookSiblings = sup.hookSiblings(assignment)
 			start := r.startTask
 			if a.ReuseFrom != "" {

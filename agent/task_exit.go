@@ -5,12 +5,15 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
 
 	"llmos/agent/content/save"
 	"llmos/agent/exec"
+	"llmos/agent/exec/diskusage"
+	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -96,17 +99,34 @@ func (e *taskExit) excuseMemoryExhaustion(context.Context) {
 const diskBlameDivisor = 10
 
 // excuseDiskFull marks a failure as the node's fault if the disk was full and this task did not
-// fill it.
+// fill it. A task that was admitted to a full disk is not excused, because its retry would get the same disk.
 func (e *taskExit) excuseDiskFull(context.Context) {
 	if !e.isBlamed() || e.devices == nil {
 		return
 	}
 	size, full := e.devices.CheckDiskFull()
-	if !full || exec.DiskUsage(e.site.TaskDir(e.taskID())) > size/diskBlameDivisor {
+	if !full {
 		return
 	}
-	e.exit.Blameless = true
-	e.exit.AmendReason(fmt.Sprintf("the disk of node %s was full, and the task failed (%s)", e.site.NodeName, e.exit.Reason))
+	hasFilledDisk := exec.DiskUsage(e.site.TaskDir(e.taskID()))+e.volumeDiskUsage() > size/diskBlameDivisor
+	switch {
+	case !hasFilledDisk && !e.startsOnFullDisk:
+		e.exit.Blameless = true
+		e.exit.AmendReason(fmt.Sprintf("the disk of node %s was full, and the task failed (%s)", e.site.NodeName, e.exit.Reason))
+	case len(e.assignment.GetVolumes()) > 0:
+		e.exit.AmendReason(fmt.Sprintf("%s; the disk of node %s is full; to free space, run a job that deletes files from the volumes",
+			e.exit.Reason, e.site.NodeName))
+	}
+}
+
+// volumeDiskUsage returns the disk space of the files in the task's volumes.
+func (e *taskExit) volumeDiskUsage() int64 {
+	var roots []string
+	for _, v := range e.assignment.GetVolumes() {
+		roots = append(roots, taskenv.VolumeRoot(filepath.Join(e.site.VolumesDir(), v.Definition.GetId())))
+	}
+	bytes, _ := diskusage.AllocatedBytes(roots, nil) // a partial sum is enough to assign the blame
+	return bytes
 }
 
 // addFirewallDiagnosis appends a hint to a task's failure reason if a firewall appears to block the

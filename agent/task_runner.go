@@ -52,7 +52,8 @@ type taskRunner struct {
 	taskAPI  *taskapi.Server      // nil disables the task's API socket
 	parking  *taskapi.ParkingSlot // nil if the task's processes cannot be parked
 
-	inherited bool // the task was started by an earlier agent of a portable data directory
+	inherited        bool // the task was started by an earlier agent of a portable data directory
+	startsOnFullDisk bool // the task was admitted so that it can delete the files of a volume
 
 	hookSiblings []*pb.Assignment // see supervisor.hookSiblings; set only for a task that is starting
 

@@ -50,6 +50,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 		return f
 	}
 	next.HasTaskHooks = n.HasTaskHooks && a.txn.Supports(stateversion.JobHookLimit)
+	next.OnlyDiskFull = n.OnlyDiskFull && a.txn.Supports(stateversion.FullDiskTasks)
 	next.CanReboot = n.CanReboot && a.txn.Supports(stateversion.Hooks)
 	next.LocalData = a.localDataAtStateVersion(n.LocalData)
 	a.applyEnrollment(enrollment, next)

@@ -148,7 +148,7 @@ func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, w
 			p := g.Tasks[rank]
 			nodeID := p.GetNodeId()
 			if local[nodeID] == 0 {
-				if f := a.checkNodeSchedulable(nodeID, queue); f != nil {
+				if f := a.checkNodeSchedulable(nodeID, job); f != nil {
 					return f
 				}
 				keepers[nodeID] = a.chooseLogReplicas(nodeID, queue, nil)
@@ -179,17 +179,24 @@ func (a *applier) placeTasks(job *pb.Job, g *pb.GangPlacement, counts []int32, w
 
 // checkNodeSchedulable returns an error if an operator has drained the node, its agent reports the
 // node as unfit, or the node is limited to other queues.
-func (a *applier) checkNodeSchedulable(nodeID, queue string) *pb.Fault {
+func (a *applier) checkNodeSchedulable(nodeID string, job *pb.Job) *pb.Fault {
 	n := a.txn.Node(nodeID)
+	queue := state.JobQueue(job.Spec)
 	switch {
 	case !state.NodeAllowsQueue(n, queue):
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "the join token of node %s does not allow queue %s", nodeID, queue)
 	case n.GetDrain() != nil:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s is drained", nodeID)
-	case n.GetUnfit() != "":
+	case n.GetUnfit() != "" && !a.canFreeDiskSpace(job, n):
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s is unschedulable: %s", nodeID, n.Unfit)
 	}
 	return nil
+}
+
+// canFreeDiskSpace reports whether the only problem of n is a full disk, and job mounts a volume on that disk.
+func (a *applier) canFreeDiskSpace(job *pb.Job, n *pb.Node) bool {
+	isOnNode := func(m *pb.VolumeMount) bool { return a.txn.Volume(m.Id).GetNodeId() == n.Id }
+	return n.OnlyDiskFull && slices.ContainsFunc(state.VolumeMounts(job.Spec), isOnNode)
 }
 
 // buildAllocation returns the allocation for a task, given its role and placement. Txn.Allocate

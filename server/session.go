@@ -207,7 +207,9 @@ func (ss *sessionService) receiveLoop(stream agentsessions.Stream, t *leaderTerm
 		case m.GetTelemetry() != nil:
 			ss.server.progress.Record(ss.server.fsm.State(), s.Node, m.GetTelemetry().Progress)
 			ss.server.samples.Record(s.Node, m.GetTelemetry().Node)
-			ev = controller.ProgressReceived{NodeID: s.Node, Progress: m.GetTelemetry().Progress, Leases: m.GetTelemetry().Leases, Links: m.GetTelemetry().GetNode().GetLinks()}
+			sample := m.GetTelemetry().Node
+			ev = controller.ProgressReceived{NodeID: s.Node, Progress: m.GetTelemetry().Progress, Leases: m.GetTelemetry().Leases,
+				Links: sample.GetLinks(), DiskFreeBytes: sample.GetDiskFreeBytes()}
 		case m.GetTransfers() != nil:
 			ev = controller.TransfersReceived{NodeID: s.Node, Session: s.Number, Transfers: m.GetTransfers()}
 		case m.GetGangListRequest() != nil:

@@ -69,6 +69,7 @@ type Monitor struct {
 	Record    *NodeRecord
 	selfTests *selftest.Manager // nil if self-tests are disabled
 	now       func() time.Time
+	reserve   diskReserve
 
 	mu               sync.Mutex
 	faults           health.FaultTracker
@@ -82,6 +83,7 @@ type Monitor struct {
 	errorPollFailed  bool // the last poll for device errors failed
 	disk             resourcepolicy.DiskPressure
 	diskFullReason   string // why the disk prevents new tasks; empty if it does not
+	isDiskReadOnly   bool
 	selfTestFailure  string // why a failed self-test prevents new tasks; empty if none does
 	foreignDiskBytes int64  // task disk capacity that is occupied by other files
 	interfaceRates   device.NetRateMeter
@@ -92,6 +94,7 @@ type Monitor struct {
 func NewMonitor(o MonitorOptions) *Monitor {
 	ds := &Monitor{MonitorOptions: o, now: time.Now, inventory: o.InitialInventory, partitioning: map[string]bool{}}
 	ds.faults.Table, ds.blocker.ThresholdBytes = o.XIDs, o.ForeignMemoryBytes
+	ds.reserve.dir = o.Dir.Path(reserveDirName)
 	var stored storedFaults
 	switch _, err := datadir.ReadJSON(o.Dir.Path(faultsFile), &stored); {
 	case err != nil:
@@ -104,6 +107,7 @@ func NewMonitor(o MonitorOptions) *Monitor {
 	}
 	disk := device.StatDisk(o.Dir.Path())
 	ds.diskFullReason = ds.disk.Evaluate(disk)
+	ds.isDiskReadOnly = disk.ReadOnly
 	n := proto.CloneOf(o.Node)
 	ds.fillNodeStatus(n)
 	ds.foreignDiskBytes = resourcepolicy.ForeignDiskUsage(disk, n.TaskDiskBytes, 0, 0)
@@ -129,6 +133,7 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		case <-errorTicker.C:
 			m.updateDiskStatus(device.StatDisk(m.Dir.Path()))
+			m.reserve.refill(maxReserveParts)
 			m.PollDeviceErrors(ctx, errorPollTimeout)
 		case now := <-sampleTicker.C:
 			m.OnSample(m.buildNodeSample(now))
@@ -215,7 +220,11 @@ func (m *Monitor) fillNodeStatus(n *pb.Node) {
 	n.Devices, n.Unfit = m.faults.ApplyHealth(m.inventory.Devices, blocked)
 	reasons := slices.DeleteFunc([]string{m.diskFullReason, n.Unfit, m.selfTestFailure}, func(reason string) bool { return reason == "" })
 	n.Unfit, n.DiskTakenBytes = strings.Join(reasons, "; "), m.foreignDiskBytes
+	n.OnlyDiskFull = m.lacksDiskSpace() && len(reasons) == 1
 }
+
+// lacksDiskSpace reports whether the disk prevents new tasks until files are deleted. m.mu must be held.
+func (m *Monitor) lacksDiskSpace() bool { return m.diskFullReason != "" && !m.isDiskReadOnly }
 
 // updateDiskStatus marks the node as unfit while its disk is full. Otherwise the node would fail
 // each task immediately, become free again and attract the next task.
@@ -231,10 +240,11 @@ func (m *Monitor) updateDiskStatus(d device.DiskStats) {
 		m.foreignDiskBytes = taken
 		m.publishIfChanged()
 	}
-	if (reason == "") == (m.diskFullReason == "") {
+	if (reason == "") == (m.diskFullReason == "") && d.ReadOnly == m.isDiskReadOnly {
 		return // only the numbers in the reason have changed
 	}
 	m.diskFullReason = reason
+	m.isDiskReadOnly = d.ReadOnly
 	if reason != "" {
 		m.Log.Warn("this node accepts no new tasks: " + reason)
 	} else {
@@ -326,11 +336,12 @@ func (m *Monitor) clearFaults(id string) []string {
 
 // RejectionReason returns why a task cannot start on this node, or "" if it can. The servers may
 // have placed the task before learning that the disk is full, or that a device is missing or being
-// partitioned.
+// partitioned. A task with volumes can start on a full disk, because it may delete files.
 func (m *Monitor) RejectionReason(a *pb.Assignment) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.diskFullReason != "" {
+	canFreeSpace := m.lacksDiskSpace() && len(a.GetVolumes()) > 0
+	if m.diskFullReason != "" && !canFreeSpace {
 		return fmt.Sprintf("node %s accepts no new tasks: %s", m.Node.GetName(), m.diskFullReason)
 	}
 	for _, g := range a.GetAllocation().GetDevices() {

@@ -220,3 +220,22 @@ func TestNodeRejectsTasksWhileDiskIsFull(t *testing.T) {
 		t.Errorf("the node status after space was freed is %q, want \"g0 ok, g1 ok\" and no rejection", got)
 	}
 }
+
+func TestOnlyFullDiskAcceptsTaskWithVolume(t *testing.T) {
+	k := newMonitorHarness(t, MonitorOptions{})
+	task := &pb.Assignment{Volumes: []*pb.AssignedVolume{{}}}
+	for _, isReadOnly := range []bool{false, true, false} {
+		k.updateDiskStatus(device.DiskStats{Bytes: 100 << 30, ReadOnly: isReadOnly})
+		if got := k.RejectionReason(task); (got != "") != isReadOnly {
+			t.Errorf("RejectionReason() with ReadOnly=%t = %q, want a rejection only for a read-only disk", isReadOnly, got)
+		}
+		if got := k.Record.Current().OnlyDiskFull; got == isReadOnly {
+			t.Errorf("OnlyDiskFull with ReadOnly=%t is %t, want %t", isReadOnly, got, !isReadOnly)
+		}
+	}
+	k.selfTestFailure = "a self-test has failed"
+	k.publishIfChanged()
+	if k.Record.Current().OnlyDiskFull {
+		t.Error("OnlyDiskFull after a failed self-test is true, want false")
+	}
+}

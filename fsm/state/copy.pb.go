@@ -462,6 +462,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		Addresses:       m.Addresses,
 		TaskNetwork:     m.TaskNetwork,
 		NetworkGroup:    m.NetworkGroup,
+		OnlyDiskFull:    m.OnlyDiskFull,
 	}
 }
 

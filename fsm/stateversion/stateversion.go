@@ -186,5 +186,6 @@ const (
 
 // State version 11, which is not released yet.
 const (
+	FullDiskTasks = 11 // a node with a full disk accepts the tasks that mount its volumes
 	VolumeHistory = 11 // versions of volumes in use, their history, and the rule for their deletion
 )

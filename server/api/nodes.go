@@ -131,6 +131,7 @@ func (s *clusterService) GetStatus(ctx context.Context, req *pb.GetStatusRequest
 		status.Pools = s.poolViews(ctx, st)
 		status.Content = s.b.ContentHealth()
 		status.Hooks = st.HookStatus()
+		status.NodesUnfit, status.UnfitNodes = summarizeUnfitNodes(st)
 		for _, set := range []*pb.ContentSummary{status.Content.Lost, status.Content.Unavailable, status.Content.UnderReplicated} {
 			redactContentNames(ctx, set)
 		}

@@ -22,6 +22,7 @@ func (c *Controller) markOutdatedAgent(s *session, n *pb.Node) *pb.Node {
 	}
 	c.view.outdatedAgents[s.node] = true
 	n = proto.CloneOf(n)
+	n.OnlyDiskFull = false
 	if n.Unfit != "" {
 		n.Unfit += "; "
 	}

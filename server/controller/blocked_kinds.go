@@ -37,6 +37,9 @@ type jobKind struct {
 // simpleJobKind returns the kind of a job. simple is false if the job has constraints that jobKind
 // cannot represent, or has state from an earlier attempt.
 func simpleJobKind(j *scheduler.Job) (k jobKind, simple bool) {
+	if j.Volumes != nil {
+		return jobKind{}, false
+	}
 	if len(j.Roles) != 1 || j.MovedToFrontAt != 0 || j.Where != nil || j.OnePerNode || j.Replacement || len(j.Near)+len(j.Apart)+len(j.Avoid)+len(j.Inputs)+len(j.Checkpoint.Holders) > 0 ||
 		j.Checkpoint.Bytes != 0 || j.Reservation != "" || j.Claim != nil || j.Roles[0].Min != 0 || j.Roles[0].Task.Models != nil || j.Roles[0].Task.WholeNode || j.Nice != 0 {
 		return jobKind{}, false

@@ -18,6 +18,7 @@ func toSchedulerNode(st *state.State, n *pb.Node, a *pb.NodeAccount) scheduler.N
 		Memory: a.GetMemoryCapacity(), MemFree: a.GetMemoryCapacity() - a.GetMemoryAllocated(),
 		MemReserved: n.MemoryKeptBytes, Disk: a.GetDiskCapacity(), DiskFree: a.GetDiskCapacity() - a.GetDiskAllocated() - n.DiskTakenBytes, DiskTaken: n.DiskTakenBytes, NoContainerRuntime: schedulerinput.LacksContainerRuntime(n),
 		PortMin: a.GetPortMin(), PortMax: a.GetPortMax(), Ports: portsInUse(n, a), Rented: n.PoolHost != ""}
+	v.OnlyDiskFull = n.OnlyDiskFull && n.Drain == nil
 	if n.Drain.GetForHook() {
 		v.HookFailure = n.Drain.Reason
 	}

@@ -29,6 +29,7 @@ type session struct {
 	hello         *pb.Hello
 	sourceHost    string   // see SessionOpened.SourceHost
 	inventory     *pb.Node // the agent's latest description of its node
+	diskFreeBytes int64    // from the latest sample; 0 if unknown
 	agentProtocol uint32   // protocol version of the agent
 	phase         sessionPhase
 	minStateIndex uint64 // log index that the state must reach before the session proceeds

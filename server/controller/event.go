@@ -56,10 +56,11 @@ type ReportsReceived struct {
 // ProgressReceived delivers the latest progress, resource usage and lease reports of a node's
 // tasks.
 type ProgressReceived struct {
-	NodeID   string
-	Progress []*pb.Progress
-	Leases   []*pb.LeaseReport
-	Links    []*pb.LinkSample // measured receive rates from other nodes
+	NodeID        string
+	Progress      []*pb.Progress
+	Leases        []*pb.LeaseReport
+	Links         []*pb.LinkSample // measured receive rates from other nodes
+	DiskFreeBytes int64            // free space on the disk of the agent's data directory; 0 if not reported
 }
 
 // PassTimed reports the duration of a Ready call that ran a scheduling pass, and the number of

@@ -22,6 +22,9 @@ func nodeChangeNeedsPass(prev, curr *scheduler.Node) bool {
 	if prev.ID == "" || prev.Status != curr.Status || prev.Drained != curr.Drained || prev.PortMin != curr.PortMin || prev.PortMax != curr.PortMax {
 		return true
 	}
+	if curr.OnlyDiskFull && !prev.OnlyDiskFull {
+		return true
+	}
 	if curr.CPUFree > prev.CPUFree || curr.MemFree > prev.MemFree || len(curr.Ports) < len(prev.Ports) || len(curr.Devices) != len(prev.Devices) {
 		return true
 	}

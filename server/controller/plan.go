@@ -220,7 +220,7 @@ func (c *Controller) recordPassDuration(ev PassTimed) {
 // schedulerSnapshot builds the scheduler's input from the replicated state and the leader's
 // in-memory data.
 func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapshot {
-	nodes := c.view.nodeSnapshot()
+	nodes := c.withVolumeDiskFree(c.view.nodeSnapshot(), pending)
 	s := scheduler.Snapshot{NowMS: c.wallClockMS(), Nodes: nodes, Pending: schedulerinput.WithReachabilityConstraints(pending, nodes, c.st.Supports(stateversion.RelayedReplicas)),
 		Running: make([]scheduler.RunningAttempt, 0, len(c.view.running))}
 	for _, e := range c.view.running {
@@ -376,7 +376,7 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	}
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
-	c.placeNearVolumes(e.job, &job)
+	c.placeNearVolumes(e.job.Spec, e.job.User, &job)
 	c.placeSpareNearGang(e.job, &job)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)

@@ -13,6 +13,9 @@ func (c *Controller) handleProgress(ev ProgressReceived) {
 	if len(ev.Links) > 0 {
 		c.view.updateLinkRate(ev.NodeID, medianLinkRate(ev.Links))
 	}
+	if s := c.sessions[ev.NodeID]; s != nil && ev.DiskFreeBytes > 0 {
+		s.diskFreeBytes = ev.DiskFreeBytes
+	}
 	for _, reported := range ev.Leases {
 		if s := c.sessions[ev.NodeID]; s != nil {
 			if o := c.liveness.HandleLeaseReport(c.st, ev.NodeID, reported, c.now); o != nil {

@@ -49,7 +49,8 @@ func (b *backfillReservation) releaseTo(r *freeCapacity) {
 // updateUsable recomputes whether a node is usable after its closedCount has changed.
 func (fc *freeCapacity) updateUsable(node int) {
 	n, spec := &fc.nodes[node], &fc.specs[node]
-	n.usable = n.closedCount == 0 && (spec.Status == NodeReady && !spec.Drained || fc.mode == modeRegistered)
+	isInService := spec.Status == NodeReady && (!spec.Drained || n.isFullDiskOpen)
+	n.usable = n.closedCount == 0 && (isInService || fc.mode == modeRegistered)
 	fc.markChanged(node)
 }
 

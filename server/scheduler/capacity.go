@@ -51,6 +51,7 @@ type nodeVersion struct {
 // nodeCapacity holds the free resources of one node.
 type nodeCapacity struct {
 	usable                 bool
+	isFullDiskOpen         bool // see openFullDisk
 	uniform                bool // all devices are of the same kind
 	partitioned            bool // devices span several NUMA nodes or islands
 	unifiedMemory          bool // devices use the host's memory

@@ -127,6 +127,7 @@ type placementConstraints struct {
 // role, or nil for each role's Count. ok is false if no node satisfies the constraints.
 func (p *gangPlacer) resolveConstraints(job *Job, counts []int32) (d placementConstraints, ok bool) {
 	d.cacheable = len(job.Near)+len(job.Apart)+len(job.Avoid)+len(job.Inputs)+len(job.Checkpoint.Holders) == 0 && !job.AntiAffinity
+	d.cacheable = d.cacheable && job.Volumes == nil
 	if d.cacheable && p.limit == nil && job.Prefer == "" && job.hasNoConstraints() {
 		return placementConstraints{unconstrained: true, cacheable: true}, true
 	}
@@ -150,6 +151,9 @@ func (p *gangPlacer) resolveConstraints(job *Job, counts []int32) (d placementCo
 	if len(job.Apart) > 0 {
 		d.nodes = p.excludeNodesRunning(d.nodes, job.Apart)
 	}
+	if job.Volumes != nil {
+		d.nodes = intersectNodeSets(d.nodes, p.nodesWithVolumeSpace(job))
+	}
 	if len(job.Inputs)+len(job.Checkpoint.Holders) > 0 {
 		d.extraCost = p.dataLocalityCost(job, counts)
 	}
@@ -172,16 +176,17 @@ func (p *gangPlacer) excludeNodesRunning(nodes nodeSet, names []string) nodeSet 
 
 // placedGang records the nodes of a gang that was placed in this pass.
 type placedGang struct {
-	name  string
-	owner string // see batchOwner
-	group string
-	nodes []int32
+	name    string
+	owner   string // see batchOwner
+	group   string
+	nodes   []int32
+	volumes *VolumeSpace
 }
 
 // recordPlacedGang records the final placement of job, so that near, apart and anti-affinity take
 // the job into account for the rest of the pass.
 func (p *gangPlacer) recordPlacedGang(job *Job, entries []int) {
-	at := placedGang{name: jobNameFromID(job.ID), owner: job.batchOwner(), group: job.Group}
+	at := placedGang{name: jobNameFromID(job.ID), owner: job.batchOwner(), group: job.Group, volumes: job.Volumes}
 	for _, e := range entries {
 		if node := p.free.undoLog[e].node; len(at.nodes) == 0 || at.nodes[len(at.nodes)-1] != node {
 			at.nodes = append(at.nodes, node)

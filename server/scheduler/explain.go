@@ -60,6 +60,9 @@ func (p *Plan) explainUnplaced(job *Job) PendingReason {
 	if reason := p.capacityView(modeRegistered).checkFeasible(job); reason.Cause != CauseNone {
 		return reason
 	}
+	if reason := p.explainDisksOfVolumes(job); reason.Cause != CauseNone {
+		return reason
+	}
 	if reason := r.explainNotReady(job, p.capacityView(modeEmpty)); reason.Cause != CauseNone {
 		return reason
 	}

@@ -235,6 +235,9 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 		}
 	}
 	d, ok := pl.resolveConstraints(job, nil)
+	if !ok && job.Volumes != nil && len(job.Apart) == 0 { // other jobs of the plan took the space
+		return p.explainVolumeSpace(job)
+	}
 	if !ok {
 		return PendingReason{Cause: CauseConstraint, Field: fieldApart, Text: "no eligible nodes: the job requires nodes " + describeNodeConstraints(job, r.specs),
 			Remedy: "wait for a matching node to join, or for the jobs listed in apart to finish"}
@@ -265,7 +268,7 @@ func (p *Plan) placerAfterPlan() *gangPlacer {
 	pl.running = p.running
 	for i := range p.Placements {
 		job := &p.jobs[p.jobIndex(p.Placements[i].JobID)]
-		at := placedGang{name: jobNameFromID(job.ID), owner: job.batchOwner()}
+		at := placedGang{name: jobNameFromID(job.ID), owner: job.batchOwner(), volumes: job.Volumes}
 		for j := range p.Placements[i].Tasks {
 			if node := pl.free.nodeIndex(p.Placements[i].Tasks[j].NodeID); node >= 0 {
 				at.nodes = append(at.nodes, int32(node))
@@ -288,6 +291,9 @@ func describeNodeConstraints(job *Job, nodes []Node) string {
 	}
 	if len(job.Apart) > 0 {
 		parts = append(parts, "not running "+strings.Join(job.Apart, " or "))
+	}
+	if job.Volumes.isTooLargeForAny(nodes) {
+		parts = append(parts, "with enough disk space for "+job.Volumes.Description)
 	}
 	return strings.Join(parts, ", ")
 }

@@ -35,7 +35,7 @@ func (p *Plan) topHolders(job *Job, s *taskShape, filter int) string {
 
 // allowedNodes returns the nodes that the job's constraints allow, or nil for all nodes.
 func (p *Plan) allowedNodes(job *Job) nodeSet {
-	if job.Where == nil && len(job.Near)+len(job.Apart) == 0 {
+	if job.Where == nil && job.Volumes == nil && len(job.Near)+len(job.Apart) == 0 {
 		return nil
 	}
 	constraints, _ := p.placerAfterPlan().resolveConstraints(job, nil)

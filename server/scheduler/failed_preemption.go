@@ -40,11 +40,17 @@ func (j *Job) hasConstraintsOf(other *Job) bool {
 	if other.hasNoConstraints() {
 		return true
 	}
+	if other.Volumes != nil {
+		return false
+	}
 	return len(other.Near)+len(other.Apart) == 0 && other.Spread == "" && j.OneNetwork == other.OneNetwork &&
 		j.Within == other.Within && j.OnePerNode == other.OnePerNode && reflect.DeepEqual(j.Where, other.Where)
 }
 
 func (j *Job) hasNoConstraints() bool {
+	if j.Volumes != nil {
+		return false
+	}
 	return j.Where == nil && j.Within == "" && j.Spread == "" && !j.OnePerNode && !j.OneNetwork && len(j.Near) == 0 && len(j.Apart) == 0
 }
 

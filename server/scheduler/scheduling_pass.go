@@ -212,7 +212,7 @@ func (sp *schedulingPass) scheduleJob(i int) {
 		sp.setClaimCharged(claim, false)
 	}
 	reason, ok := sp.tryStart(i, claim)
-	if ok {
+	if ok || sp.tryStartOnFullDisk(i, claim) {
 		return
 	}
 	if claim != nil {

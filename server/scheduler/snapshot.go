@@ -69,6 +69,8 @@ type Node struct {
 	HookFailure        string          // the failure of a site hook that drained the node; implies Drained
 	Unfit              bool            // the node has a problem, such as a hardware error; implies Drained
 	Outdated           bool            // the agent is older than the cluster's state version; implies Unfit
+	OnlyDiskFull       bool            // a full disk is the only reason for Drained; see full_disk.go
+	VolumeDiskFree     int64           // bytes available to volumes; read only if Disk is set and a job has Volumes
 	Rented             bool            // the node belongs to a node pool, which deletes the node when it is idle
 	NoContainerRuntime bool            // the node cannot run container images
 	Artifacts          []InputArtifact // artifacts stored on the node, by ID
@@ -150,6 +152,7 @@ type Job struct {
 	Avoid       []string           // IDs of nodes to use only if the job fits nowhere else
 	Inputs      []InputArtifact    // artifacts that the job reads
 	Checkpoint  CheckpointLocation // checkpoint from which the job resumes
+	Volumes     *VolumeSpace       // disk space that the volumes of the job's only task need; may be nil
 	Reservation string             // name of the advance reservation to run in, if any
 	Claim       *Claim             // resources kept for the next attempt; may be nil
 }

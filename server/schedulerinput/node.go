@@ -33,7 +33,8 @@ func NodesAtFullCapacity(st *state.State) []scheduler.Node {
 // are omitted.
 func EmptyNode(n *pb.Node) scheduler.Node {
 	return scheduler.Node{ID: n.Id, Name: n.Name, Labels: NodeLabels(n), NoContainerRuntime: LacksContainerRuntime(n), CPU: n.CpuMilli, CPUFree: n.CpuMilli,
-		Memory: n.MemoryBytes, MemFree: n.MemoryBytes, MemReserved: n.MemoryKeptBytes, Disk: n.TaskDiskBytes, DiskFree: n.TaskDiskBytes, PortMin: n.PortMin, PortMax: n.PortMax,
+		Memory: n.MemoryBytes, MemFree: n.MemoryBytes, MemReserved: n.MemoryKeptBytes, Disk: n.TaskDiskBytes, DiskFree: n.TaskDiskBytes,
+		VolumeDiskFree: n.TaskDiskBytes, PortMin: n.PortMin, PortMax: n.PortMax,
 		Devices: devicesFromProto(n), Rented: n.PoolHost != ""}
 }
 

@@ -25,6 +25,7 @@ func PoolNode(st *state.State, p *pb.Pool) *pb.Node {
 		n = state.CopyNode(p.Sample)
 		n.Addr, n.Host, n.PoolHost, n.Drain, n.Departure, n.HookFailure, n.Strays, n.Unfit = "", "", "", nil, nil, nil, nil, ""
 		n.HookFailures = nil
+		n.OnlyDiskFull = false
 	} else {
 		n = NodeWithShape(p.Spec)
 		n.TaskPlatform = MostCommonPlatform(st.Nodes())

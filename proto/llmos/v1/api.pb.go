@@ -6711,9 +6711,12 @@ type ClusterStatus struct {
 	SandboxProblems map[string]int32 `protobuf:"bytes,1200,rep,name=sandbox_problems,json=sandboxProblems,proto3" json:"sandbox_problems,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// True if the cluster has several users, or if security.multi_team is on. Not set if the request
 	// sets local.
-	MultiUser     bool        `protobuf:"varint,1201,opt,name=multi_user,json=multiUser,proto3" json:"multi_user,omitempty"`
-	Pools         []*PoolView `protobuf:"bytes,2000,rep,name=pools,proto3" json:"pools,omitempty"` // Not set if the request sets local.
-	Hooks         *HookStatus `protobuf:"bytes,1900,opt,name=hooks,proto3" json:"hooks,omitempty"` // Unset if no node reports a hook failure.
+	MultiUser bool        `protobuf:"varint,1201,opt,name=multi_user,json=multiUser,proto3" json:"multi_user,omitempty"`
+	Pools     []*PoolView `protobuf:"bytes,2000,rep,name=pools,proto3" json:"pools,omitempty"` // Not set if the request sets local.
+	Hooks     *HookStatus `protobuf:"bytes,1900,opt,name=hooks,proto3" json:"hooks,omitempty"` // Unset if no node reports a hook failure.
+	// Number of ready nodes that accept no new tasks because of Node.unfit. Not set if the request sets local.
+	NodesUnfit    int32        `protobuf:"varint,3600,opt,name=nodes_unfit,json=nodesUnfit,proto3" json:"nodes_unfit,omitempty"`
+	UnfitNodes    []*UnfitNode `protobuf:"bytes,3601,rep,name=unfit_nodes,json=unfitNodes,proto3" json:"unfit_nodes,omitempty"` // The first 10 of those nodes, by name.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7056,6 +7059,73 @@ func (x *ClusterStatus) GetHooks() *HookStatus {
 	return nil
 }
 
+func (x *ClusterStatus) GetNodesUnfit() int32 {
+	if x != nil {
+		return x.NodesUnfit
+	}
+	return 0
+}
+
+func (x *ClusterStatus) GetUnfitNodes() []*UnfitNode {
+	if x != nil {
+		return x.UnfitNodes
+	}
+	return nil
+}
+
+// UnfitNode is a ready node that accepts no new tasks.
+type UnfitNode struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"` // See Node.unfit.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnfitNode) Reset() {
+	*x = UnfitNode{}
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnfitNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnfitNode) ProtoMessage() {}
+
+func (x *UnfitNode) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnfitNode.ProtoReflect.Descriptor instead.
+func (*UnfitNode) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *UnfitNode) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UnfitNode) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Upgrade is the progress of raising the state version, which is the version of the replicated
 // state's format. The state version can be raised after every server's binary supports a newer
 // version.
@@ -7083,7 +7153,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7095,7 +7165,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7108,7 +7178,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -7168,7 +7238,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7180,7 +7250,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7193,7 +7263,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -7215,7 +7285,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7227,7 +7297,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7240,7 +7310,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -7286,7 +7356,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7298,7 +7368,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7311,7 +7381,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -7345,7 +7415,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7357,7 +7427,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7370,7 +7440,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -7415,7 +7485,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[90]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7427,7 +7497,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[90]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7440,7 +7510,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -7520,7 +7590,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[91]
+	mi := &file_llmos_v1_api_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7532,7 +7602,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[91]
+	mi := &file_llmos_v1_api_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7545,7 +7615,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -8107,7 +8177,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bsecurity\x18\xb0\t \x01(\v2\x18.llmos.v1.ServerSecurityR\bsecurity\x12\x13\n" +
 	"\x04host\x18\xb4\x10 \x01(\tR\x04host\x12\x18\n" +
 	"\aboot_id\x18\xb5\x10 \x01(\tR\x06bootId\x12\x1d\n" +
-	"\taddresses\x18\xf0\x15 \x03(\tR\taddresses\"\xba\r\n" +
+	"\taddresses\x18\xf0\x15 \x03(\tR\taddresses\"\x93\x0e\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8164,10 +8234,17 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
 	"multi_user\x18\xb1\t \x01(\bR\tmultiUser\x12)\n" +
 	"\x05pools\x18\xd0\x0f \x03(\v2\x12.llmos.v1.PoolViewR\x05pools\x12+\n" +
-	"\x05hooks\x18\xec\x0e \x01(\v2\x14.llmos.v1.HookStatusR\x05hooks\x1aB\n" +
+	"\x05hooks\x18\xec\x0e \x01(\v2\x14.llmos.v1.HookStatusR\x05hooks\x12 \n" +
+	"\vnodes_unfit\x18\x90\x1c \x01(\x05R\n" +
+	"nodesUnfit\x125\n" +
+	"\vunfit_nodes\x18\x91\x1c \x03(\v2\x13.llmos.v1.UnfitNodeR\n" +
+	"unfitNodes\x1aB\n" +
 	"\x14SandboxProblemsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\x86\x02\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"7\n" +
+	"\tUnfitNode\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x86\x02\n" +
 	"\aUpgrade\x12#\n" +
 	"\rstate_version\x18\x01 \x01(\rR\fstateVersion\x12,\n" +
 	"\x12state_version_next\x18\x02 \x01(\rR\x10stateVersionNext\x12\x1e\n" +
@@ -8331,7 +8408,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
 	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
@@ -8421,372 +8498,374 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*GetStatusRequest)(nil),           // 85: llmos.v1.GetStatusRequest
 	(*ServerStatus)(nil),               // 86: llmos.v1.ServerStatus
 	(*ClusterStatus)(nil),              // 87: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 88: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 89: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 90: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 91: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 92: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 93: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 94: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 95: llmos.v1.Run.ParametersEntry
-	nil,                                // 96: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 97: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 98: llmos.v1.Fault
-	(*Job)(nil),                        // 99: llmos.v1.Job
-	(*Attempt)(nil),                    // 100: llmos.v1.Attempt
-	(*Task)(nil),                       // 101: llmos.v1.Task
-	(*Allocation)(nil),                 // 102: llmos.v1.Allocation
-	(*Progress)(nil),                   // 103: llmos.v1.Progress
-	(*Event)(nil),                      // 104: llmos.v1.Event
-	(*ServiceView)(nil),                // 105: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 106: llmos.v1.MetricSummary
-	(*SiteRun)(nil),                    // 107: llmos.v1.SiteRun
-	(JobState)(0),                      // 108: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 109: llmos.v1.ReplicaStatus
-	(*JobDeletion)(nil),                // 110: llmos.v1.JobDeletion
-	(*RoundsReport)(nil),               // 111: llmos.v1.RoundsReport
-	(*Queue)(nil),                      // 112: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 113: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 114: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 115: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 116: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 117: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),             // 118: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                // 119: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                // 120: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),             // 121: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 122: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 123: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 124: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 125: llmos.v1.Node
-	(*NodeAccount)(nil),                // 126: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 127: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 128: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 129: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 130: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 131: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 132: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 133: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 134: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 135: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 136: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 137: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 138: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 139: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 140: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 141: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 142: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 143: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 144: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 145: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 146: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 147: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 148: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 149: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 150: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 151: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),        // 152: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),         // 153: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),        // 154: llmos.v1.ResizeVolumeRequest
-	(*SaveVolumeRequest)(nil),          // 155: llmos.v1.SaveVolumeRequest
-	(*RecoverVolumeRequest)(nil),       // 156: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),        // 157: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),           // 158: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 159: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 160: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 161: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 162: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 163: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 164: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 165: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 166: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 167: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 168: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 169: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 170: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 171: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 172: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 173: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 174: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 175: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 176: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 177: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 178: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 179: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 180: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 181: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 182: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 183: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 184: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 185: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 186: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                 // 187: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),        // 188: llmos.v1.ListVolumesResponse
-	(*SaveVolumeResponse)(nil),         // 189: llmos.v1.SaveVolumeResponse
-	(*RecoverVolumeResponse)(nil),      // 190: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),       // 191: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),          // 192: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 193: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 194: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 195: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 196: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 197: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 198: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 199: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 200: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 201: llmos.v1.ReportTrafficResponse
+	(*UnfitNode)(nil),                  // 88: llmos.v1.UnfitNode
+	(*Upgrade)(nil),                    // 89: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 90: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 91: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 92: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 93: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 94: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 95: llmos.v1.CreateJoinTokenResponse
+	nil,                                // 96: llmos.v1.Run.ParametersEntry
+	nil,                                // 97: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                    // 98: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 99: llmos.v1.Fault
+	(*Job)(nil),                        // 100: llmos.v1.Job
+	(*Attempt)(nil),                    // 101: llmos.v1.Attempt
+	(*Task)(nil),                       // 102: llmos.v1.Task
+	(*Allocation)(nil),                 // 103: llmos.v1.Allocation
+	(*Progress)(nil),                   // 104: llmos.v1.Progress
+	(*Event)(nil),                      // 105: llmos.v1.Event
+	(*ServiceView)(nil),                // 106: llmos.v1.ServiceView
+	(*MetricSummary)(nil),              // 107: llmos.v1.MetricSummary
+	(*SiteRun)(nil),                    // 108: llmos.v1.SiteRun
+	(JobState)(0),                      // 109: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 110: llmos.v1.ReplicaStatus
+	(*JobDeletion)(nil),                // 111: llmos.v1.JobDeletion
+	(*RoundsReport)(nil),               // 112: llmos.v1.RoundsReport
+	(*Queue)(nil),                      // 113: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 114: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 115: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 116: llmos.v1.Reservation
+	(NetworkReach)(0),                  // 117: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),            // 118: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),             // 119: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                // 120: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                // 121: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),             // 122: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                 // 123: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 124: llmos.v1.JobChange
+	(MetricGoal)(0),                    // 125: llmos.v1.MetricGoal
+	(*Node)(nil),                       // 126: llmos.v1.Node
+	(*NodeAccount)(nil),                // 127: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 128: llmos.v1.NodeSample
+	(*PoolView)(nil),                   // 129: llmos.v1.PoolView
+	(*HookStatus)(nil),                 // 130: llmos.v1.HookStatus
+	(MemberRole)(0),                    // 131: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 132: llmos.v1.AccessRole
+	(*NodePresets)(nil),                // 133: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),           // 134: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 135: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 136: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 137: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),             // 138: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),          // 139: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),           // 140: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),       // 141: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 142: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 143: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 144: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),        // 145: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),      // 146: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 147: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 148: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 149: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 150: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 151: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 152: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),        // 153: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),         // 154: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),        // 155: llmos.v1.ResizeVolumeRequest
+	(*SaveVolumeRequest)(nil),          // 156: llmos.v1.SaveVolumeRequest
+	(*RecoverVolumeRequest)(nil),       // 157: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),        // 158: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),           // 159: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 160: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 161: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),         // 162: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),        // 163: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 164: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 165: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 166: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 167: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 168: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 169: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 170: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 171: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 172: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),            // 173: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),         // 174: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),          // 175: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),      // 176: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 177: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 178: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 179: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),       // 180: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),     // 181: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 182: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 183: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 184: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 185: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 186: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 187: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                 // 188: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),        // 189: llmos.v1.ListVolumesResponse
+	(*SaveVolumeResponse)(nil),         // 190: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeResponse)(nil),      // 191: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),       // 192: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),          // 193: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 194: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 195: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),        // 196: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),       // 197: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 198: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 199: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 200: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 201: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 202: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	97,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	98,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	8,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	5,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	98,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	99,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	100, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	101, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	102, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	103, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	104, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	105, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	99,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	100, // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	101, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	102, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	103, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	104, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	105, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	106, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	12,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	13,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
 	11,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	106, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
-	107, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
+	107, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	108, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
 	0,   // 17: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	108, // 18: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	109, // 19: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	108, // 20: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	109, // 18: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	110, // 19: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	109, // 20: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
 	15,  // 21: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
 	10,  // 22: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
 	18,  // 23: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	110, // 24: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
-	108, // 25: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	104, // 26: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	111, // 24: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
+	109, // 25: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	105, // 26: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
 	56,  // 27: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
 	11,  // 28: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
 	25,  // 29: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
 	24,  // 30: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	111, // 31: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
-	97,  // 32: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	112, // 31: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
+	98,  // 32: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
 	28,  // 33: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
 	24,  // 34: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
 	24,  // 35: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
 	31,  // 36: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	112, // 37: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	113, // 38: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	113, // 37: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	114, // 38: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
 	44,  // 39: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	112, // 40: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	114, // 41: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	115, // 42: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	115, // 43: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	115, // 44: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	116, // 45: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	113, // 40: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	115, // 41: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	116, // 42: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	116, // 43: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	116, // 44: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	117, // 45: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
 	48,  // 46: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
 	1,   // 47: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	117, // 48: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	118, // 49: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	119, // 50: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	120, // 51: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	118, // 48: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	119, // 49: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	120, // 50: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	121, // 51: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
 	58,  // 52: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	104, // 53: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	121, // 54: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	105, // 53: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	122, // 54: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
 	56,  // 55: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
 	57,  // 56: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
 	57,  // 57: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
 	2,   // 58: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	122, // 59: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	123, // 59: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
 	61,  // 60: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
 	62,  // 61: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
 	62,  // 62: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	123, // 63: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	124, // 63: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
 	10,  // 64: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
 	69,  // 65: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	124, // 66: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	125, // 66: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
 	72,  // 67: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	124, // 68: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	108, // 69: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	95,  // 70: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	106, // 71: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	125, // 68: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	109, // 69: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	96,  // 70: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	107, // 71: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
 	11,  // 72: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
 	75,  // 73: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
 	76,  // 74: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
 	75,  // 75: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
 	79,  // 76: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	125, // 77: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	126, // 78: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	127, // 79: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	102, // 80: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	104, // 81: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	118, // 82: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	120, // 83: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	126, // 77: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	127, // 78: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	128, // 79: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	103, // 80: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	105, // 81: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	119, // 82: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	121, // 83: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
 	80,  // 84: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	118, // 85: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	120, // 86: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	118, // 87: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	118, // 88: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	118, // 89: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	119, // 85: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	121, // 86: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	119, // 87: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	119, // 88: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	119, // 89: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
 	45,  // 90: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
 	86,  // 91: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	88,  // 92: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	104, // 93: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	89,  // 92: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	105, // 93: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
 	84,  // 94: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	96,  // 95: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	128, // 96: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	129, // 97: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	130, // 98: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	131, // 99: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	132, // 100: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 101: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	6,   // 102: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	9,   // 103: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	14,  // 104: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	17,  // 105: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	19,  // 106: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	21,  // 107: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
-	133, // 108: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	65,  // 109: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	23,  // 110: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	77,  // 111: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	63,  // 112: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	134, // 113: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	67,  // 114: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	70,  // 115: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	73,  // 116: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	135, // 117: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	136, // 118: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	78,  // 119: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	82,  // 120: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	85,  // 121: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	93,  // 122: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	26,  // 123: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	29,  // 124: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	32,  // 125: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	34,  // 126: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	38,  // 127: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	36,  // 128: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	40,  // 129: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	42,  // 130: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	137, // 131: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	138, // 132: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	139, // 133: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	49,  // 134: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	50,  // 135: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	46,  // 136: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	52,  // 137: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	140, // 138: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	54,  // 139: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	141, // 140: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	142, // 141: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	143, // 142: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	144, // 143: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	145, // 144: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	146, // 145: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	147, // 146: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	148, // 147: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	149, // 148: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	150, // 149: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	151, // 150: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	152, // 151: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	153, // 152: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	154, // 153: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	155, // 154: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
-	156, // 155: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	157, // 156: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	59,  // 157: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	158, // 158: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	159, // 159: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	160, // 160: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	161, // 161: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	162, // 162: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 163: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	163, // 164: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	164, // 165: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	165, // 166: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	89,  // 167: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	92,  // 168: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	90,  // 169: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	166, // 170: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	136, // 171: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	167, // 172: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 173: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 174: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 175: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	16,  // 176: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	18,  // 177: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	20,  // 178: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	22,  // 179: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	168, // 180: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	66,  // 181: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	24,  // 182: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 183: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	64,  // 184: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	169, // 185: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	68,  // 186: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	71,  // 187: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	74,  // 188: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	170, // 189: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	171, // 190: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	81,  // 191: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	83,  // 192: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	87,  // 193: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	94,  // 194: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	27,  // 195: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	30,  // 196: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	33,  // 197: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	35,  // 198: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	39,  // 199: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	37,  // 200: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	41,  // 201: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	43,  // 202: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	172, // 203: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	173, // 204: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	174, // 205: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	117, // 206: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	51,  // 207: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	47,  // 208: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	53,  // 209: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	175, // 210: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	55,  // 211: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	176, // 212: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	177, // 213: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	178, // 214: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	179, // 215: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	180, // 216: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	181, // 217: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	182, // 218: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	183, // 219: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	184, // 220: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	185, // 221: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	186, // 222: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	187, // 223: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	188, // 224: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	187, // 225: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	189, // 226: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
-	190, // 227: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	191, // 228: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	60,  // 229: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	192, // 230: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	193, // 231: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	194, // 232: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	195, // 233: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	196, // 234: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 235: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	197, // 236: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	198, // 237: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	199, // 238: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	88,  // 239: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	88,  // 240: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	91,  // 241: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	200, // 242: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	171, // 243: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	201, // 244: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	173, // [173:245] is the sub-list for method output_type
-	101, // [101:173] is the sub-list for method input_type
-	101, // [101:101] is the sub-list for extension type_name
-	101, // [101:101] is the sub-list for extension extendee
-	0,   // [0:101] is the sub-list for field type_name
+	97,  // 95: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	129, // 96: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	130, // 97: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	88,  // 98: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
+	131, // 99: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	132, // 100: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	133, // 101: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	3,   // 102: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	6,   // 103: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	9,   // 104: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	14,  // 105: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	17,  // 106: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	19,  // 107: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	21,  // 108: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	134, // 109: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	65,  // 110: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	23,  // 111: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	77,  // 112: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	63,  // 113: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	135, // 114: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	67,  // 115: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	70,  // 116: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	73,  // 117: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	136, // 118: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	137, // 119: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	78,  // 120: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	82,  // 121: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	85,  // 122: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	94,  // 123: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	26,  // 124: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	29,  // 125: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	32,  // 126: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	34,  // 127: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	38,  // 128: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	36,  // 129: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	40,  // 130: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	42,  // 131: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	138, // 132: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	139, // 133: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	140, // 134: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	49,  // 135: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	50,  // 136: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	46,  // 137: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	52,  // 138: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	141, // 139: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	54,  // 140: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	142, // 141: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	143, // 142: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	144, // 143: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	145, // 144: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	146, // 145: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	147, // 146: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	148, // 147: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	149, // 148: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	150, // 149: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	151, // 150: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	152, // 151: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	153, // 152: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	154, // 153: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	155, // 154: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	156, // 155: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
+	157, // 156: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	158, // 157: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	59,  // 158: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	159, // 159: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	160, // 160: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	161, // 161: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	162, // 162: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	163, // 163: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	4,   // 164: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	164, // 165: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	165, // 166: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	166, // 167: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	90,  // 168: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	93,  // 169: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	91,  // 170: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	167, // 171: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	137, // 172: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	168, // 173: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	5,   // 174: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	7,   // 175: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	10,  // 176: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	16,  // 177: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	18,  // 178: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	20,  // 179: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	22,  // 180: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	169, // 181: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	66,  // 182: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	24,  // 183: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	10,  // 184: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	64,  // 185: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	170, // 186: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	68,  // 187: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	71,  // 188: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	74,  // 189: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	171, // 190: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	172, // 191: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	81,  // 192: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	83,  // 193: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	87,  // 194: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	95,  // 195: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	27,  // 196: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	30,  // 197: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	33,  // 198: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	35,  // 199: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	39,  // 200: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	37,  // 201: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	41,  // 202: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	43,  // 203: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	173, // 204: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	174, // 205: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	175, // 206: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	118, // 207: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	51,  // 208: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	47,  // 209: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	53,  // 210: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	176, // 211: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	55,  // 212: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	177, // 213: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	178, // 214: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	179, // 215: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	180, // 216: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	181, // 217: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	182, // 218: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	183, // 219: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	184, // 220: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	185, // 221: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	186, // 222: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	187, // 223: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	188, // 224: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	189, // 225: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	188, // 226: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	190, // 227: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
+	191, // 228: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	192, // 229: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	60,  // 230: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	193, // 231: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	194, // 232: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	195, // 233: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	196, // 234: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	197, // 235: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	5,   // 236: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	198, // 237: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	199, // 238: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	200, // 239: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	89,  // 240: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	89,  // 241: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	92,  // 242: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	201, // 243: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	172, // 244: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	202, // 245: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	174, // [174:246] is the sub-list for method output_type
+	102, // [102:174] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -8820,7 +8899,7 @@ func file_llmos_v1_api_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   94,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -6216,7 +6216,10 @@ type Node struct {
 	// Opaque ID that outbound-only nodes share if they reach each other. A gang can run on the nodes of
 	// one group. Empty if the servers can connect to the node, or if the node has not been probed. The
 	// servers ignore the value that the agent reports.
-	NetworkGroup  string `protobuf:"bytes,3520,opt,name=network_group,json=networkGroup,proto3" json:"network_group,omitempty"`
+	NetworkGroup string `protobuf:"bytes,3520,opt,name=network_group,json=networkGroup,proto3" json:"network_group,omitempty"`
+	// True if a lack of free disk space or inodes is the only cause of unfit. The node then still accepts a task
+	// that mounts one of the node's volumes, so that a user can delete files.
+	OnlyDiskFull  bool `protobuf:"varint,3600,opt,name=only_disk_full,json=onlyDiskFull,proto3" json:"only_disk_full,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6669,6 +6672,13 @@ func (x *Node) GetNetworkGroup() string {
 		return x.NetworkGroup
 	}
 	return ""
+}
+
+func (x *Node) GetOnlyDiskFull() bool {
+	if x != nil {
+		return x.OnlyDiskFull
+	}
+	return false
 }
 
 // TaskNetwork describes the network that NCCL uses on a node, unless a job sets another one.
@@ -10880,7 +10890,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12/\n" +
 	"\rnvlink_domain\x18\x12 \x01(\tB\n" +
-	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xc4\x15\n" +
+	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xf1\x15\n" +
 	"\x04Node\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1a\n" +
@@ -10970,7 +10980,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"R\vtaskNetwork\x120\n" +
 	"\rnetwork_group\x18\xc0\x1b \x01(\tB\n" +
 	"\xc0\xf3\x18\n" +
-	"\x80\x99\x19\x80\x80@R\fnetworkGroup\x1a9\n" +
+	"\x80\x99\x19\x80\x80@R\fnetworkGroup\x12+\n" +
+	"\x0eonly_disk_full\x18\x90\x1c \x01(\bB\x04\xc0\xf3\x18\vR\fonlyDiskFull\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x04\n" +

@@ -76,7 +76,7 @@ var schedulerReasons = []pendingReason{
 	{"CauseFragmented", "Fragmentation", "The cluster has enough free resources in total, but too few nodes can fit a whole task.", "Wait, or split the job into more tasks with fewer GPUs each."},
 	{"CauseCPU", "Not enough CPUs", "Enough GPUs are free, but the nodes with those GPUs have too few free CPU cores.", "Wait, or lower `resources.cpu`."},
 	{"CauseMemory", "Not enough memory", "Enough GPUs are free, but the nodes with those GPUs have too little free memory.", "Wait, or lower `resources.memory`."},
-	{"CauseDisk", "Not enough disk space", "Enough GPUs are free, but the nodes with those GPUs have too little free disk space.", "Lower `resources.disk`, or free disk space on the nodes."},
+	{"CauseDisk", "Not enough disk space", "The nodes that could run the job have too little free disk space for the job or its volumes.", "Lower `resources.disk`, or free disk space on the nodes."},
 	{"CausePorts", "No free ports", "The nodes that could run the job have no free port in the agent's port range.", "Wait, or ask an administrator to widen the agents' `--port-range`."},
 	{"CauseBehind", "Behind another job", "The free resources are reserved for a job that is earlier in the scheduling order.", "Wait, raise the job's `priority`, or set a short `time_limit` so that the job can be backfilled."},
 	{"CauseVictims", "Preemption in progress", "llmos is stopping other jobs to free resources for this job.", "No action is needed."},

@@ -25,7 +25,7 @@ func StatusCommand(a *clibase.App) *cobra.Command {
 		Use: "status", Short: "Show the cluster's health and servers", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show the cluster's leader, the state of each server, and the number of nodes, GPUs and jobs.
 The command also lists checkpoints and artifacts that are lost, unavailable or under-replicated,
-lists the nodes whose site hooks fail, and counts the nodes that lack a full task sandbox.
+lists the nodes that are unfit or whose site hooks fail, and counts the nodes that lack a full task sandbox.
 
 The exit code is 1 if the cluster state fails an internal consistency check.`,
 		Example: "  llmos status\n  llmos status --local --server 10.0.0.2:7300",
@@ -80,6 +80,9 @@ func ShowStatus(a *clibase.App, s *pb.ClusterStatus) {
 		line("leader", fmt.Sprintf("%s at %s, term %d", s.LeaderId, s.LeaderAddr, s.Term))
 	}
 	line("nodes", fmt.Sprintf("%d of %d ready", s.NodesReady, s.NodesTotal))
+	for _, text := range formatUnfitNodes(s) {
+		line("unfit", t.Colorize(clibase.ColorYellow, text))
+	}
 	if summary := jobview.SandboxSummary(a, s.SandboxProblems, s.MultiUser); summary != "" {
 		line("sandbox", summary)
 	}
@@ -127,6 +130,17 @@ func ShowStatus(a *clibase.App, s *pb.ClusterStatus) {
 		a.Printf("%s", formatServerWarnings(s.Servers))
 	}
 	jobview.ShowEvents(a, s.Events)
+}
+
+// formatUnfitNodes returns a line for each listed node, and a line that counts the other unfit nodes.
+func formatUnfitNodes(s *pb.ClusterStatus) (lines []string) {
+	for _, n := range s.UnfitNodes {
+		lines = append(lines, clibase.SanitizeLine(n.Name+" accepts no new tasks: "+n.Reason))
+	}
+	if more := int(s.NodesUnfit) - len(lines); more > 0 {
+		lines = append(lines, "and "+humanize.Plural(more, "other node")+"; to list all nodes, run: llmos nodes")
+	}
+	return lines
 }
 
 func serverTable(s *pb.ClusterStatus) *clibase.Table {
