@@ -50,6 +50,16 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 	if !generation.IsEarlierEpoch(c.Version) || from.GetGeneration() >= generation.Number {
 		return nil
 	}
+	next := &pb.ArtifactVersion{Artifact: c.Artifact, Version: c.Version, ManifestSha256: c.ManifestSha256,
+		ContentName: c.Content.GetContentName(), SizeBytes: c.Content.GetSizeBytes(), Files: c.Content.GetFiles(),
+		CreatedMs: min(max(c.Content.GetCreatedMs(), 0), a.txn.TimeMS()),
+		Source:    from.GetSource(), User: from.GetUser(), Copies: from.GetCopies(), NodeIds: []string{c.NodeId}, Adopted: true}
+	return a.adoptVersion(c, next)
+}
+
+// adoptVersion records next, a version that a node or a store has kept through a restore. c has its provenance.
+func (a *applier) adoptVersion(c *pb.HoldArtifact, next *pb.ArtifactVersion) *pb.Fault {
+	from := c.Provenance
 	if f := a.adoptVolumeOfCopy(c); f != nil {
 		return f
 	}
@@ -57,9 +67,6 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 	if why := a.adoptionObstacle(c, artifact); why != "" {
 		return conflictError("to list the quarantined data, run: llmos data quarantine", "version %d of artifact %s cannot be adopted: %s", c.Version, truncateText(c.Artifact), why)
 	}
-	next := &pb.ArtifactVersion{Artifact: c.Artifact, Version: c.Version, ManifestSha256: c.ManifestSha256, ContentName: c.Content.GetContentName(),
-		SizeBytes: c.Content.GetSizeBytes(), Files: c.Content.GetFiles(), CreatedMs: min(max(c.Content.GetCreatedMs(), 0), a.txn.TimeMS()),
-		Source: from.Source, User: from.User, Copies: from.Copies, NodeIds: []string{c.NodeId}, Adopted: true}
 	if f := checkPublishedVersion(next, &pb.PublishArtifact{User: from.User, AsQueue: from.Queue}); f != nil {
 		return f
 	}

@@ -22,6 +22,9 @@ func (a *applier) recordUpload(c *pb.RecordUpload) *pb.Fault {
 	if f := checkStoredVersion(v); f != nil {
 		return f
 	}
+	if v.Managed != nil && a.txn.Supports(stateversion.ManagedCopies) {
+		return a.recordManagedCopy(c)
+	}
 	if v.Order != nil && !a.txn.Supports(stateversion.SaveOrder) {
 		v = proto.CloneOf(v)
 		v.Order = nil

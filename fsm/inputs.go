@@ -97,11 +97,12 @@ func readWholeArray(in *pb.InputSpec) {
 
 // pinInput sets an input to an exact version.
 func (a *applier) pinInput(in *pb.InputSpec, v *pb.ArtifactVersion, tag string) *pb.Fault {
-	if len(v.NodeIds) == 0 && v.Store.GetStoredMs() > 0 && a.txn.Supports(stateversion.RemovalLoss) {
+	isUnavailable := len(v.NodeIds) == 0 && !state.HasManagedCopy(v)
+	if isUnavailable && v.Store.GetStoredMs() > 0 && a.txn.Supports(stateversion.RemovalLoss) {
 		hint := fmt.Sprintf("download the version with llmos data pull --store, and then run: llmos data push PATH %s", v.Artifact)
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, hint, "version %d of artifact %s is only in the store: no node has a copy", v.Version, v.Artifact)
 	}
-	if len(v.NodeIds) == 0 {
+	if isUnavailable {
 		return a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, fmt.Sprintf("push the artifact again: llmos data push PATH %s", v.Artifact),
 			"version %d of artifact %s is lost: no node has a copy", v.Version, v.Artifact)
 	}
@@ -109,8 +110,8 @@ func (a *applier) pinInput(in *pb.InputSpec, v *pb.ArtifactVersion, tag string) 
 	return nil
 }
 
-// checkInputsReachable returns an error if no ready node holds one of the job's inputs. An
-// environment build can run without its stored wheels.
+// checkInputsReachable returns an error if neither a ready node nor a store provides one of the job's inputs.
+// An environment build can run without its stored wheels.
 func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 	for in := range state.JobInputs(job.Spec) {
 		if in.Path == taskconventions.WheelsDir && a.txn.Supports(stateversion.StoredWheels) {
@@ -121,7 +122,7 @@ func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 			if f := a.checkArrayOutputReachable(job, v); f != nil {
 				return f
 			}
-		} else if !a.isOnReadyNode(v) {
+		} else if !a.isOnReadyNode(v) && !state.HasManagedCopy(v) {
 			return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy is reachable, or push the same files again",
 				"no reachable node has version %d of artifact %s, which is an input of job %s", in.Artifact.Version, in.Artifact.Name, job.Id)
 		}

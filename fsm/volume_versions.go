@@ -179,6 +179,7 @@ func (a *applier) makeVersionCurrent(v *pb.Volume, number uint64) {
 // settleVolume applies the rules of the history to the versions of v, and stores v, which must be a mutable
 // copy. No other function deletes a version unless a user has named it.
 func (a *applier) settleVolume(v *pb.Volume) {
+	a.releaseManagedCopies(v)
 	line := a.volumeLine(v)
 	copies := min(state.DefaultReplicaCount, max(a.txn.NodeCount(), 1))
 	isConfirmed := state.IsVolumeConfirmed(a.txn, v) // otherwise nodes may still report versions and copies

@@ -184,7 +184,8 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	s.log.Info("this server is now the leader", "term", term, "index", t.lastState.Index())
 	calls := s.announceLeader(t)
 	calls.Go(func() {
-		uploader.Run(ctx, uploader.Cluster{State: s.fsm.State, Agent: s.agentClient, Propose: s.Propose, Log: s.log})
+		uploader.Run(ctx, uploader.Cluster{State: s.fsm.State, ConsistentState: s.ConsistentState, Agent: s.agentClient,
+			Propose: s.Propose, Log: s.log})
 	})
 	calls.Go(func() {
 		follower.Run(ctx, follower.Cluster{State: s.fsm.State, Now: s.Now, Agent: s.agentClient, Propose: s.Propose, Log: s.log})

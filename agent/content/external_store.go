@@ -110,7 +110,7 @@ func (s *Service) UploadPart(ctx context.Context, req *pb.UploadPartRequest) (*p
 	}
 	defer release()
 	upload := store.UploadPart
-	if c.Manifest().IsTree() {
+	if c.Manifest().IsTree() || v.Managed != nil {
 		upload = store.UploadTreePart
 	}
 	err = upload(ctx, v, v.Parts[0], c)
@@ -142,6 +142,45 @@ func (s *Service) FindStored(ctx context.Context, req *pb.FindStoredRequest) (*p
 	return found[0], nil
 }
 
+// ListManaged lists the copies of volumes and temporary inputs in a store.
+func (s *Service) ListManaged(ctx context.Context, req *pb.ListManagedRequest) (*pb.ListManagedResponse, error) {
+	store, err := openManagedScope(ctx, req.GetScope())
+	if err != nil {
+		return nil, err
+	}
+	resp := &pb.ListManagedResponse{}
+	if req.Scope.Artifact == "" {
+		resp.Artifacts, err = store.ManagedArtifacts(ctx, req.Scope)
+	} else {
+		resp.Versions, err = store.ManagedVersions(ctx, req.Scope)
+	}
+	return resp, storeFault(err)
+}
+
+// DeleteManaged deletes copies of a volume or a temporary input from a store.
+func (s *Service) DeleteManaged(ctx context.Context, req *pb.DeleteManagedRequest) (*pb.DeleteManagedResponse, error) {
+	store, err := openManagedScope(ctx, req.GetScope())
+	switch {
+	case err != nil:
+		return nil, err
+	case req.Scope.Artifact == "":
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request names no artifact")
+	case req.All:
+		err = store.DeleteAllManaged(ctx, req.Scope)
+	default:
+		err = store.DeleteManaged(ctx, req.Scope, req.Versions)
+	}
+	return &pb.DeleteManagedResponse{}, storeFault(err)
+}
+
+func openManagedScope(ctx context.Context, scope *pb.StoredVersion) (*extstore.Store, error) {
+	store, err := openExternalStore(ctx, scope.GetLocation())
+	if err == nil && scope.GetManaged().GetClusterId() == "" {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request names no cluster")
+	}
+	return store, err
+}
+
 func openExternalStore(ctx context.Context, location string) (*extstore.Store, error) {
 	if err := requireServer(ctx); err != nil {
 		return nil, err
@@ -161,17 +200,7 @@ func storeFault(err error) error {
 // job's fault, because another attempt would fail in the same way.
 func (mgr *Manager) fetchFromExternalStore(ctx context.Context, holding *pb.Holding, d checkpoint.Digest) (release func(), err error) {
 	v := holding.Stored
-	store, err := extstore.Open(v.Location)
-	if err == nil {
-		if mgr.Store.Has(d) {
-			_ = mgr.Store.Verify(ctx, d) // marks corrupt chunks as missing
-		}
-		err = clienttransfer.RetryTransient(ctx, func() error {
-			_, err := clienttransfer.FetchToStore(ctx, d, mgr.Store.Store, store.PartReader(v, v.Parts[0]), nil)
-			return err
-		})
-	}
-	if err == nil {
+	if err = mgr.downloadStored(ctx, v, d); err == nil {
 		return func() { mgr.Store.Unpin(d) }, nil
 	}
 	source := starterror.ContentPeers
@@ -179,4 +208,36 @@ func (mgr *Manager) fetchFromExternalStore(ctx context.Context, holding *pb.Hold
 		source = starterror.Job
 	}
 	return nil, starterror.Wrap(source, false, fmt.Errorf("cannot load the checkpoint at step %d from the store %s: %w", v.Number, v.Location, err))
+}
+
+// downloadStored downloads the only part of v. After a success, the caller must unpin the content.
+func (mgr *Manager) downloadStored(ctx context.Context, v *pb.StoredVersion, d checkpoint.Digest) error {
+	store, err := extstore.Open(v.Location)
+	if err != nil {
+		return err
+	}
+	if mgr.Store.Has(d) {
+		_ = mgr.Store.Verify(ctx, d) // marks corrupt chunks as missing
+	}
+	return clienttransfer.RetryTransient(ctx, func() error {
+		_, err := clienttransfer.FetchToStore(ctx, d, mgr.Store.Store, store.PartReader(v, v.Parts[0]), nil)
+		return err
+	})
+}
+
+// fallBackToStore downloads and reports the managed copy of a holding, if other nodes have failed with
+// peerErr to provide the content. It returns peerErr if the store cannot help.
+func (mgr *Manager) fallBackToStore(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, peerErr error) error {
+	v := holding.GetStored()
+	if peerErr == nil || v.GetManaged() == nil || ctx.Err() != nil || errors.Is(peerErr, checkpoint.ErrNoSpace) {
+		return peerErr
+	}
+	if err := mgr.downloadStored(ctx, v, d); err != nil {
+		return errors.Join(peerErr, fmt.Errorf("cannot read the copy in the store %s: %w", v.Location, err))
+	}
+	defer mgr.Store.Unpin(d)
+	if err := mgr.Store.Sync(ctx, d); err != nil {
+		return err
+	}
+	return mgr.linkAndReport(holding, d)
 }

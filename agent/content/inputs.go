@@ -192,6 +192,10 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 // fetchIfMissing fetches the files for which a task is waiting, unless they are on disk. The servers record
 // a copy only if the node has fetched all files.
 func (mgr *Manager) fetchIfMissing(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, files chunk.FileSet) error {
+	return mgr.fallBackToStore(ctx, holding, d, mgr.fetchFromPeersIfMissing(ctx, holding, d, files))
+}
+
+func (mgr *Manager) fetchFromPeersIfMissing(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, files chunk.FileSet) error {
 	switch {
 	case mgr.Store.HasFiles(d, files):
 		return nil
@@ -210,6 +214,11 @@ var errTryAnotherReplica = errors.New("trying another replica")
 func (mgr *Manager) selectShard(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest) (chunk.FileSet, error) {
 	if in.GetParts() <= 1 {
 		return nil, nil
+	}
+	if holding := in.GetContent(); holding.GetStored() != nil && len(holding.Sources) == 0 { // a store serves only whole versions
+		if err := mgr.fetchIfMissing(ctx, holding, d, nil); err != nil {
+			return nil, err
+		}
 	}
 	source, release := mgr.sources.acquire(in.GetContent(), d)
 	defer release()

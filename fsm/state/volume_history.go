@@ -135,7 +135,7 @@ func (h *volumeHistory) prune() []*pb.VolumeState {
 		s.ExpiresMs = 0
 		var stays bool
 		switch {
-		case i == h.protected || !hasNewerClean || h.copying[i]:
+		case i == h.protected || !hasNewerClean || h.copying[i] || version.Store != nil:
 			stays = true
 		case i < h.protected && kept < maxPendingVersions && extraBytes <= h.historyBytes(size):
 			stays = true

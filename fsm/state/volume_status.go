@@ -40,7 +40,8 @@ func VolumeVersion(r VolumeReader, v *pb.Volume, number uint64) *pb.ArtifactVers
 
 func isVersionReachable(r VolumeReader, v *pb.Volume, number uint64) bool {
 	isReady := func(id string) bool { return isNodeReady(r.Node(id)) }
-	return number == 0 || slices.ContainsFunc(VolumeVersion(r, v, number).GetNodeIds(), isReady)
+	version := VolumeVersion(r, v, number)
+	return number == 0 || slices.ContainsFunc(version.GetNodeIds(), isReady) || HasManagedCopy(version)
 }
 
 // isRepairing reports whether only the directory of v has its newest files, and the node is storing them again.

@@ -12,7 +12,7 @@ import (
 func Needs(a *pb.Assignment) []Ref {
 	var refs []Ref
 	add := func(h *pb.Holding, kind Kind) {
-		if h == nil || h.Stored != nil { // the node reads a stored version from the external store
+		if h == nil || h.Stored != nil && h.Stored.Managed == nil { // the node reads a stored checkpoint only from the external store
 			return
 		}
 		ref := FromWire(h.Checkpoint)

@@ -122,6 +122,8 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.AgentService/UploadPart":           {},
 	"/llmos.v1.AgentService/CommitUpload":         {},
 	"/llmos.v1.AgentService/FindStored":           {},
+	"/llmos.v1.AgentService/ListManaged":          {},
+	"/llmos.v1.AgentService/DeleteManaged":        {},
 	"/llmos.v1.AgentService/ExtractWeights":       {},
 	"/llmos.v1.AgentService/Probe":                {},
 	"/llmos.v1.AgentService/DivideGPU":            {},

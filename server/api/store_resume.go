@@ -45,28 +45,41 @@ func (s *clusterService) lookUpStored(ctx context.Context, st *state.State, subm
 	if req.Location == "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the job resumes from a store, but neither the job nor queue %s has a store", req.Queue).Hint("set store in the job file or in the queue file").At("resume", 0)
 	}
-	last := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no node is ready to read the store %s", req.Location).Hint("add a node, and submit the job again")
+	err := s.readStore(st, req.Location, req.Queue, func(agent pb.AgentServiceClient) (err error) {
+		submit.Stored, err = findStored(ctx, agent, req, st.StateVersion())
+		return err
+	})
+	if err != nil {
+		return fault.From(err).At("resume", 0)
+	}
+	return nil
+}
+
+// readStore calls read with the nodes of a queue in turn, until one of them can read the store at location.
+func (s *clusterService) readStore(st *state.State, location, queue string, read func(pb.AgentServiceClient) error) error {
+	last := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no node is ready to read the store %s", location).Hint("add a node, and try again")
 	asked := 0
 	for node := range st.Nodes() {
-		if node.State != pb.NodeState_NODE_STATE_READY || !state.NodeAllowsQueue(node, req.Queue) {
+		if node.State != pb.NodeState_NODE_STATE_READY || !state.NodeAllowsQueue(node, queue) {
 			continue
 		}
 		agent, err := s.agentClient(node)
 		if err == nil {
-			submit.Stored, err = findStored(ctx, agent, req, st.StateVersion())
+			err = read(agent)
 		}
 		if err == nil {
 			return nil
 		}
 		if err = fault.Crossed(err, false); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-			return fault.From(err).At("resume", 0)
+			return err
 		}
-		last = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s cannot read the store %s: %v", node.Name, req.Location, err).Hint("check the location, and the credentials or the mount on the nodes")
+		last = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s cannot read the store %s: %v", node.Name, location, err).
+			Hint("check the location, and the credentials or the mount on the nodes")
 		if asked++; asked == maxStoreLookupNodes {
 			break
 		}
 	}
-	return last.At("resume", 0)
+	return last
 }
 
 // findStored asks an agent for a stored checkpoint. A newer cluster may have written the checkpoint,

@@ -152,6 +152,14 @@ func (s *clusterService) RecoverVolume(ctx context.Context, req *pb.RecoverVolum
 	if err != nil {
 		return nil, err
 	}
+	if req.Confirm == nil && req.Version == 0 {
+		if st, err = s.adoptStoredVersions(ctx, st, v); err != nil {
+			return nil, err
+		}
+		if v = st.Volume(v.Definition.Id); v == nil {
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the volume was removed in the meantime")
+		}
+	}
 	resp := &pb.RecoverVolumeResponse{Plan: req.Confirm, Volume: newVolumeView(st, access.NewTable(st), v)}
 	if req.Confirm != nil {
 		_, err := s.changeVolume(ctx, &pb.ChangeVolume{VolumeId: v.Definition.Id, Change: &pb.ChangeVolume_Recover{Recover: req.Confirm}})
@@ -233,5 +241,8 @@ func findReadableVolumeVersion(ctx context.Context, st *state.State, req *pb.Rea
 	unreachable := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of volume %s", version.Version,
 		d.Name).
 		Hint("wait for a node that stores this version to come back online")
+	if state.HasManagedCopy(version) {
+		unreachable = unreachable.Hint("to fetch the current version from the store, run a job that mounts the volume")
+	}
 	return &readableContent{digest: version.ManifestSha256, nodeIDs: version.NodeIds, unreachable: unreachable}, nil
 }

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
 )
@@ -68,7 +69,7 @@ func (c *nodeCopy) equal(other *nodeCopy) bool {
 	}
 	a, b := c.version, other.version
 	isSameOrigin := a.User == b.User && a.Source == b.Source && a.CreatedMs == b.CreatedMs
-	isSameOrigin = isSameOrigin && (a == b || proto.Equal(adoptableState(a.Volume), adoptableState(b.Volume)))
+	isSameOrigin = isSameOrigin && (a == b || proto.Equal(state.AdoptableVolumeState(a.Volume), state.AdoptableVolumeState(b.Volume)))
 	return isSameOrigin && a.Copies == b.Copies && bytes.Equal(a.ManifestSha256, b.ManifestSha256)
 }
 

@@ -7,7 +7,6 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
-	"llmos/proto/taskconventions"
 )
 
 // This file converts content to the messages of the agent protocol.
@@ -70,11 +69,15 @@ func (p *Planner) VersionHolding(ref *pb.ArtifactRef, nodeID string) *pb.Holding
 	if v == nil { // the version was deleted after the job finished, and the task is being stopped
 		v = &pb.ArtifactVersion{Artifact: ref.GetName(), Version: ref.GetVersion(), ManifestSha256: ref.GetManifestSha256()}
 	}
-	return &pb.Holding{
+	h := &pb.Holding{
 		Checkpoint: p.versionWithProvenance(v, p.artifacts[v.Artifact]),
 		Held:       slices.Contains(v.NodeIds, nodeID),
 		Sources:    p.sources(v.NodeIds, nodeID),
 	}
+	if state.HasManagedCopy(v) {
+		h.Stored = p.st.ManagedCopy(v, v.Store.Location, v.Store.Queue)
+	}
+	return h
 }
 
 func versionToWire(v *pb.ArtifactVersion) *pb.Checkpoint {
@@ -99,30 +102,10 @@ func (p *Planner) versionWithProvenance(v *pb.ArtifactVersion, artifact *pb.Arti
 			User:       v.User,
 			Source:     v.Source,
 			Copies:     v.Copies,
-		}
-		if v.Volume != nil {
-			volume := p.st.Volume(taskconventions.VolumeOfArtifact(v.Artifact))
-			content.Provenance.Volume = &pb.VolumeProvenance{Definition: volume.GetDefinition(), State: adoptableState(v.Volume)}
+			Volume:     p.st.VolumeProvenance(v),
 		}
 	}
 	return content
-}
-
-// adoptableState returns the fields of s that a restored cluster needs. s may be nil.
-func adoptableState(s *pb.VolumeState) *pb.VolumeState {
-	if s == nil {
-		return nil
-	}
-	return &pb.VolumeState{
-		Lease:      s.Lease,
-		Sequence:   s.Sequence,
-		InUse:      s.InUse,
-		Unclean:    s.Unclean,
-		SetAside:   s.SetAside,
-		UsedBytes:  s.UsedBytes,
-		AddedBytes: s.AddedBytes,
-		CrashedMs:  s.CrashedMs,
-	}
 }
 
 // withoutMembers returns a part without the list of its recovery point, which an agent does not need

@@ -14,12 +14,13 @@ import (
 
 // upload is a checkpoint or an artifact version that its store lacks.
 type upload struct {
-	key       string // a job, or an artifact version; at most one upload per key runs at a time
+	key       string // a job, an artifact version or a series; at most one upload per key runs at a time
 	version   *pb.StoredVersion
 	holders   [][]*pb.Node // for each part, the ready nodes that have the part on disk
 	keep      int32
 	lastError string // the error that the state records
 	denied    bool   // the owner may not use the store
+	sweep     *sweep // if set, the upload only cleans up the managed copies of a series
 }
 
 // finalSaves has, by job ID, the stored checkpoints that were a job's newest save at a later state
@@ -28,7 +29,7 @@ type finalSaves map[string]*pb.StoredVersion
 
 // planUploads finds the uploads that can start. wasFinal is from the previous plan, and may be nil.
 func planUploads(st *state.State, wasFinal finalSaves) *planner {
-	p := &planner{st: st, queueStores: map[string]string{}, wasFinal: wasFinal, final: finalSaves{}}
+	p := &planner{st: st, queueStores: map[string]string{}, wasFinal: wasFinal, final: finalSaves{}, managed: map[managedCopy]bool{}}
 	if !st.Supports(stateversion.Stores) {
 		return p
 	}
@@ -36,10 +37,14 @@ func planUploads(st *state.State, wasFinal finalSaves) *planner {
 		p.addJob(st.Job(id))
 	}
 	for v := range st.ArtifactVersions("") {
-		if v.Store != nil && v.Store.StoredMs == 0 {
+		switch {
+		case state.IsManaged(v):
+			p.managed[managedCopy{series{v.Store.Location, v.Artifact}, v.Version, v.CreatedMs}] = true
+		case v.Store != nil && v.Store.StoredMs == 0:
 			p.addArtifactVersion(v)
 		}
 	}
+	p.addManagedCopies()
 	return p
 }
 
@@ -52,6 +57,7 @@ type planner struct {
 	due     []upload
 	waiting bool // another upload lacks a reachable node
 	final   finalSaves
+	managed map[managedCopy]bool // the managed copies that the state lists
 }
 
 func (p *planner) queueStore(queue string) string {

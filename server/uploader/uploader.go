@@ -3,7 +3,7 @@
 // idempotent, so a new leader continues the uploads of the previous leader.
 //
 // A job has one upload at a time, of its newest checkpoint. A job that saves faster than its store accepts
-// data therefore skips checkpoints, and never waits.
+// data therefore skips checkpoints, and never waits. The same holds for the versions of a volume.
 package uploader
 
 import (
@@ -37,6 +37,8 @@ type Cluster struct {
 	Agent   func(*pb.Node) (pb.AgentServiceClient, error)
 	Propose func(context.Context, ...*pb.Command) ([]*pb.Result, error)
 	Log     *slog.Logger
+	// ConsistentState fails on a deposed leader, whose state could make a sweep delete a new copy.
+	ConsistentState func(context.Context) (*state.State, error)
 }
 
 // progress is the state of the uploads for one key.
@@ -64,7 +66,7 @@ func (p *progress) readyFor(location string, now time.Time) bool {
 }
 
 type result struct {
-	key string
+	upload
 	err error
 }
 
@@ -77,6 +79,7 @@ func Run(ctx context.Context, c Cluster) {
 	byKey, running, results := map[string]*progress{}, map[string]int{}, make(chan result)
 	var settled *state.State // the last state that needed no upload
 	var final finalSaves
+	sweeps := sweeper{stale: map[series]bool{}, failed: map[series]bool{}}
 	for {
 		select {
 		case <-ctx.Done():
@@ -86,6 +89,10 @@ func Run(ctx context.Context, c Cluster) {
 			running[p.location]--
 			p.cancel()
 			p.cancel = nil
+			sweeps.finish(r.upload, r.err)
+			if r.version.Managed != nil {
+				settled = nil
+			}
 			if r.err == nil {
 				delete(byKey, r.key)
 			} else {
@@ -96,11 +103,13 @@ func Run(ctx context.Context, c Cluster) {
 		case <-tick.C:
 		}
 		st := c.State()
-		if settled != nil && st.SameCheckpoints(settled) && st.SameArtifacts(settled) && st.SameQueues(settled) {
+		if settled != nil && st.SameCheckpoints(settled) && st.SameInputs(settled) && st.SameQueues(settled) &&
+			st.SameVolumes(settled) && st.StateVersion() == settled.StateVersion() {
 			continue
 		}
 		plan := planUploads(st, final)
 		final = plan.final
+		sweeps.addSweeps(plan)
 		if settled = nil; len(plan.due) == 0 && !plan.waiting {
 			settled = st
 		}
@@ -117,10 +126,11 @@ func Run(ctx context.Context, c Cluster) {
 			p.cancel = cancel
 			running[location]++
 			try := p.failures
+			sweeps.start(u)
 			uploads.Go(func() {
-				err := c.uploadAndRecord(uploadCtx, u, try)
+				err := c.run(uploadCtx, u, try)
 				select {
-				case results <- result{u.key, err}:
+				case results <- result{u, err}:
 				case <-ctx.Done():
 				}
 			})
@@ -141,6 +151,23 @@ func forgetFinished(byKey map[string]*progress, due []upload) {
 	}
 }
 
+// run runs an upload or a sweep. try selects other nodes for a retry.
+func (c Cluster) run(ctx context.Context, u upload, try int) error {
+	if u.sweep != nil {
+		err := c.callHolder(u, 0, try, func(agent pb.AgentServiceClient) error { return c.runSweep(ctx, u, agent) })
+		if err != nil && ctx.Err() == nil {
+			c.Log.Warn("failed to compare a store with the state", "of", u.version.Artifact, "store", u.version.Location, "error", err)
+		}
+		return err
+	}
+	if u.version.Managed != nil && u.lastError == "" { // the history of a volume keeps the version from now on
+		if err := c.record(ctx, &pb.RecordUpload{Version: u.version, Started: true}); err != nil {
+			return err
+		}
+	}
+	return c.uploadAndRecord(ctx, u, try)
+}
+
 // uploadAndRecord runs an upload, and records the result unless the state has the same error already.
 func (c Cluster) uploadAndRecord(ctx context.Context, u upload, try int) error {
 	err := c.upload(ctx, u, try)
@@ -154,11 +181,28 @@ func (c Cluster) uploadAndRecord(ctx context.Context, u upload, try int) error {
 			return err
 		}
 	}
-	results, proposeErr := c.Propose(ctx, &pb.Command{Op: &pb.Command_RecordUpload{RecordUpload: record}})
-	if proposeErr == nil {
-		proposeErr = fault.Of(results[0].Fault)
+	return errors.Join(err, c.record(ctx, record))
+}
+
+func (c Cluster) record(ctx context.Context, record *pb.RecordUpload) error {
+	results, err := c.Propose(ctx, &pb.Command{Op: &pb.Command_RecordUpload{RecordUpload: record}})
+	if err != nil {
+		return err
 	}
-	return errors.Join(err, proposeErr)
+	return fault.Of(results[0].Fault)
+}
+
+// callHolder makes a call to one of the nodes that have a part of u.
+func (c Cluster) callHolder(u upload, part, try int, call func(pb.AgentServiceClient) error) error {
+	node := u.holders[part][(part+try)%len(u.holders[part])]
+	agent, err := c.Agent(node)
+	if err == nil {
+		err = fault.Crossed(call(agent), false)
+	}
+	if err != nil {
+		return fmt.Errorf("node %s: %w", node.Name, err)
+	}
+	return nil
 }
 
 // upload uploads all parts at once and then commits the version. try selects other nodes for a retry.
@@ -166,17 +210,7 @@ func (c Cluster) upload(ctx context.Context, u upload, try int) error {
 	if u.denied {
 		return errors.New("the job's own store requires an owner who is a cluster operator")
 	}
-	callHolder := func(part int, call func(pb.AgentServiceClient) error) error {
-		node := u.holders[part][(part+try)%len(u.holders[part])]
-		agent, err := c.Agent(node)
-		if err == nil {
-			err = fault.Crossed(call(agent), false)
-		}
-		if err != nil {
-			return fmt.Errorf("node %s: %w", node.Name, err)
-		}
-		return nil
-	}
+	callHolder := func(part int, call func(pb.AgentServiceClient) error) error { return c.callHolder(u, part, try, call) }
 	object := proto.CloneOf(u.version)
 	object.TimeMs = objectTimeMS(u.version)
 	object.Order = nil

@@ -23,11 +23,17 @@ const abandonedAfter = time.Hour
 // An unreadable version may use any content, so prune deletes no content while it retains such a
 // version. That state ends when the run has keep newer steps.
 func (s *Store) prune(ctx context.Context, newest *pb.StoredVersion, keep int, content []objstore.ObjectInfo, abandonedBefore time.Time) error {
-	uploading, err := s.expireClaims(ctx, newest, abandonedBefore)
+	parts, err := s.deleteOldVersions(ctx, newest, keep)
 	if err != nil {
 		return err
 	}
-	parts, err := s.deleteOldVersions(ctx, newest, keep)
+	return s.pruneContent(ctx, newest, parts, content, abandonedBefore)
+}
+
+// pruneContent deletes the content of v's run that no retained version and no recent upload uses.
+func (s *Store) pruneContent(ctx context.Context, v *pb.StoredVersion, parts runParts, content []objstore.ObjectInfo,
+	abandonedBefore time.Time) error {
+	uploading, err := s.expireClaims(ctx, v, abandonedBefore)
 	if err != nil || parts.keptUnknown {
 		return err
 	}
@@ -38,10 +44,10 @@ func (s *Store) prune(ctx context.Context, newest *pb.StoredVersion, keep int, c
 			unused = append(unused, o.Name)
 		}
 	}
-	if err := s.deleteAll(ctx, runDir(newest), unused); err != nil {
+	if err := s.deleteAll(ctx, runDir(v), unused); err != nil {
 		return err
 	}
-	return s.pruneShared(ctx, newest)
+	return s.pruneShared(ctx, v)
 }
 
 // expireClaims deletes the claims that were written before the given time. It returns the digests of the

@@ -18,6 +18,10 @@
 // A part has one of two layouts. In the block layout, the part has its own numbered blocks. In the tree
 // layout, the part's manifest object is an index into the shared objects of the run. The shared objects
 // are outside @content, because a release without the tree layout deletes unknown objects there.
+//
+// The managed copies of a cluster have the same objects, with @clusters/CLUSTER in place of QUEUE. They
+// include personal volumes, so access to the objects of a queue must not reveal them. All managed copies of
+// an artifact are one run in the tree layout.
 package extstore
 
 import (
@@ -82,23 +86,34 @@ func queueDir(queue string) string {
 // timestamp formats a time so that later times sort later.
 func timestamp(ms int64) string { return time.UnixMilli(ms).UTC().Format("20060102T150405.000Z") }
 
+// rootDir returns the prefix of all objects of v.
+func rootDir(v *pb.StoredVersion) string {
+	if v.Managed != nil {
+		return "@clusters/" + escapeSegment(v.Managed.ClusterId) + "/"
+	}
+	return queueDir(v.Queue)
+}
+
 func runName(v *pb.StoredVersion) string {
+	if v.Managed != nil {
+		return escapeSegment(v.Artifact)
+	}
 	return timestamp(v.OriginMs) + "-" + escapeSegment(v.JobId+v.Artifact)
 }
 
 // versionsDir returns the prefix of the JSON objects with the same queue and name as v.
 func versionsDir(v *pb.StoredVersion) string {
 	if v.Artifact != "" {
-		return queueDir(v.Queue) + "@artifacts/" + escapeSegment(v.Artifact) + "/"
+		return rootDir(v) + "@artifacts/" + escapeSegment(v.Artifact) + "/"
 	}
-	return queueDir(v.Queue) + "@checkpoints/" + escapeSegment(v.JobName) + "/"
+	return rootDir(v) + "@checkpoints/" + escapeSegment(v.JobName) + "/"
 }
 
 func versionObject(v *pb.StoredVersion) string {
 	return fmt.Sprintf("%s%s+%s+%d.json", versionsDir(v), timestamp(v.TimeMs), runName(v), v.Number)
 }
 
-func runDir(v *pb.StoredVersion) string { return queueDir(v.Queue) + "@content/" + runName(v) + "/" }
+func runDir(v *pb.StoredVersion) string { return rootDir(v) + "@content/" + runName(v) + "/" }
 
 func partDir(v *pb.StoredVersion, p *pb.StoredPart) string {
 	return runDir(v) + digestName(p) + "/"
@@ -106,7 +121,7 @@ func partDir(v *pb.StoredVersion, p *pb.StoredPart) string {
 
 func digestName(p *pb.StoredPart) string { return fmt.Sprintf("%x", p.ManifestSha256) }
 
-func sharedDir(v *pb.StoredVersion) string { return queueDir(v.Queue) + "@shared/" + runName(v) + "/" }
+func sharedDir(v *pb.StoredVersion) string { return rootDir(v) + "@shared/" + runName(v) + "/" }
 
 func sharedObjectsDir(v *pb.StoredVersion) string { return sharedDir(v) + "objects/" }
 

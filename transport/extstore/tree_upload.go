@@ -29,8 +29,13 @@ const (
 // shared objects lack. Releases without the tree layout cannot read the part.
 //
 // A block of a large file is named after its chunks, so the block is found under any path. A small file
-// is found if a recent part has the same file under the same path.
+// is found if a recent part has the same file. In a checkpoint tree, the file must also have the same path.
 func (s *Store) UploadTreePart(ctx context.Context, v *pb.StoredVersion, p *pb.StoredPart, c *chunk.Content) error {
+	if v.Managed != nil {
+		if err := s.put(ctx, versionsDir(v)+startedObject, []byte(v.Artifact)); err != nil {
+			return err
+		}
+	}
 	m := c.Manifest()
 	if m.NumChunks() == 0 || m.Chunk(0).Sum == (chunk.Sum{}) { // no chunk hashes to compare
 		return s.UploadPart(ctx, v, p, c)
@@ -148,8 +153,9 @@ func splitManifest(m *chunk.Manifest) (pieces []piece, sizes []int) {
 	return pieces, sizes
 }
 
-// chunkKey identifies a chunk of a small file among all manifests. The path is included, because
-// references to equal files in other directories would fragment the index.
+// chunkKey identifies a chunk of a small file among all manifests. A tree includes the path, because
+// references to equal files in other directories would fragment the index. The pieces of a volume change
+// their names when other pieces are added.
 type chunkKey struct {
 	path   string
 	offset int64
@@ -182,7 +188,11 @@ func smallChunks(m *chunk.Manifest) iter.Seq2[int, chunkKey] {
 		for i := range m.NumChunks() {
 			c := m.Chunk(i)
 			e := m.Entries[c.File]
-			if e.Size < smallFileBytes && !yield(i, chunkKey{e.Path, c.Offset, c.Sum}) {
+			key := chunkKey{offset: c.Offset, sum: c.Sum}
+			if m.IsTree() {
+				key.path = e.Path
+			}
+			if e.Size < smallFileBytes && !yield(i, key) {
 				return
 			}
 		}

@@ -1668,6 +1668,7 @@ type Holding struct {
 	Spare bool `protobuf:"varint,5,opt,name=spare,proto3" json:"spare,omitempty"`
 	Tier  Tier `protobuf:"varint,810,opt,name=tier,proto3,enum=llmos.v1.Tier" json:"tier,omitempty"`
 	// For a checkpoint to resume from: the version in a store that has the checkpoint as its only part.
+	// For an artifact version: its managed copy, which the node reads if no other node provides the content.
 	Stored *StoredVersion `protobuf:"bytes,980,opt,name=stored,proto3" json:"stored,omitempty"`
 	// True for a checkpoint of a gang that no usable step is known to include.
 	Partial       bool `protobuf:"varint,2800,opt,name=partial,proto3" json:"partial,omitempty"`
@@ -5559,7 +5560,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x10AUTO_METRICS_ACT\x10\x032\xb3\x01\n" +
 	"\x0eSessionService\x12N\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12Q\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\xd2\x10\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\x90\x12\n" +
 	"\fAgentService\x12K\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12E\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12N\n" +
@@ -5578,7 +5579,9 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"UploadPart\x12\x1b.llmos.v1.UploadPartRequest\x1a\x1c.llmos.v1.UploadPartResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12]\n" +
 	"\fCommitUpload\x12\x1d.llmos.v1.CommitUploadRequest\x1a\x1e.llmos.v1.CommitUploadResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
 	"\n" +
-	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12c\n" +
+	"FindStored\x12\x1b.llmos.v1.FindStoredRequest\x1a\x17.llmos.v1.StoredVersion\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12Z\n" +
+	"\vListManaged\x12\x1c.llmos.v1.ListManagedRequest\x1a\x1d.llmos.v1.ListManagedResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12`\n" +
+	"\rDeleteManaged\x12\x1e.llmos.v1.DeleteManagedRequest\x1a\x1f.llmos.v1.DeleteManagedResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12c\n" +
 	"\x0eExtractWeights\x12\x1f.llmos.v1.ExtractWeightsRequest\x1a .llmos.v1.ExtractWeightsResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12F\n" +
 	"\x05Probe\x12\x16.llmos.v1.ProbeRequest\x1a\x13.llmos.v1.ProbeData\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12T\n" +
 	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12W\n" +
@@ -5727,24 +5730,28 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*UploadPartRequest)(nil),         // 114: llmos.v1.UploadPartRequest
 	(*CommitUploadRequest)(nil),       // 115: llmos.v1.CommitUploadRequest
 	(*FindStoredRequest)(nil),         // 116: llmos.v1.FindStoredRequest
-	(*ExtractWeightsRequest)(nil),     // 117: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 118: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 119: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 120: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 121: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 122: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 123: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 124: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 125: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 126: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 127: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 128: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 129: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 130: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 131: llmos.v1.CommitUploadResponse
-	(*ExtractWeightsResponse)(nil),    // 132: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 133: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 134: llmos.v1.RunNodeHookResponse
+	(*ListManagedRequest)(nil),        // 117: llmos.v1.ListManagedRequest
+	(*DeleteManagedRequest)(nil),      // 118: llmos.v1.DeleteManagedRequest
+	(*ExtractWeightsRequest)(nil),     // 119: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 120: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 121: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 122: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 123: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 124: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 125: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 126: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 127: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 128: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 129: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 130: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 131: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 132: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 133: llmos.v1.CommitUploadResponse
+	(*ListManagedResponse)(nil),       // 134: llmos.v1.ListManagedResponse
+	(*DeleteManagedResponse)(nil),     // 135: llmos.v1.DeleteManagedResponse
+	(*ExtractWeightsResponse)(nil),    // 136: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 137: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 138: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -5862,51 +5869,55 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	114, // 112: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
 	115, // 113: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
 	116, // 114: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	117, // 115: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	47,  // 116: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	49,  // 117: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	51,  // 118: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	118, // 119: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	119, // 120: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	44,  // 121: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	27,  // 122: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	42,  // 123: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	57,  // 124: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	59,  // 125: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	60,  // 126: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	55,  // 127: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 128: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 129: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	54,  // 130: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	120, // 131: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	121, // 132: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	122, // 133: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	123, // 134: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	124, // 135: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	125, // 136: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	126, // 137: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	126, // 138: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	127, // 139: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	128, // 140: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	129, // 141: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	130, // 142: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	131, // 143: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	81,  // 144: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	132, // 145: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	48,  // 146: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	50,  // 147: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	52,  // 148: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	133, // 149: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	134, // 150: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	46,  // 151: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	28,  // 152: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	43,  // 153: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	58,  // 154: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	61,  // 155: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	61,  // 156: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	56,  // 157: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	128, // [128:158] is the sub-list for method output_type
-	98,  // [98:128] is the sub-list for method input_type
+	117, // 115: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
+	118, // 116: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
+	119, // 117: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	47,  // 118: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	49,  // 119: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	51,  // 120: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	120, // 121: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	121, // 122: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	44,  // 123: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	27,  // 124: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	42,  // 125: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	57,  // 126: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	59,  // 127: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	60,  // 128: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	55,  // 129: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 130: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 131: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	54,  // 132: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	122, // 133: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	123, // 134: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	124, // 135: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	125, // 136: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	126, // 137: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	127, // 138: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	128, // 139: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	128, // 140: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	129, // 141: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	130, // 142: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	131, // 143: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	132, // 144: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	133, // 145: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	81,  // 146: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	134, // 147: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
+	135, // 148: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
+	136, // 149: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	48,  // 150: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	50,  // 151: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	52,  // 152: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	137, // 153: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	138, // 154: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	46,  // 155: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	28,  // 156: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	43,  // 157: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	58,  // 158: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	61,  // 159: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	61,  // 160: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	56,  // 161: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	130, // [130:162] is the sub-list for method output_type
+	98,  // [98:130] is the sub-list for method input_type
 	98,  // [98:98] is the sub-list for extension type_name
 	98,  // [98:98] is the sub-list for extension extendee
 	0,   // [0:98] is the sub-list for field type_name

@@ -184,6 +184,8 @@ const (
 	AgentService_UploadPart_FullMethodName        = "/llmos.v1.AgentService/UploadPart"
 	AgentService_CommitUpload_FullMethodName      = "/llmos.v1.AgentService/CommitUpload"
 	AgentService_FindStored_FullMethodName        = "/llmos.v1.AgentService/FindStored"
+	AgentService_ListManaged_FullMethodName       = "/llmos.v1.AgentService/ListManaged"
+	AgentService_DeleteManaged_FullMethodName     = "/llmos.v1.AgentService/DeleteManaged"
 	AgentService_ExtractWeights_FullMethodName    = "/llmos.v1.AgentService/ExtractWeights"
 	AgentService_Probe_FullMethodName             = "/llmos.v1.AgentService/Probe"
 	AgentService_DivideGPU_FullMethodName         = "/llmos.v1.AgentService/DivideGPU"
@@ -234,6 +236,10 @@ type AgentServiceClient interface {
 	CommitUpload(ctx context.Context, in *CommitUploadRequest, opts ...grpc.CallOption) (*CommitUploadResponse, error)
 	// FindStored returns the newest checkpoint in a store that matches the request.
 	FindStored(ctx context.Context, in *FindStoredRequest, opts ...grpc.CallOption) (*StoredVersion, error)
+	// ListManaged lists the copies of volumes and temporary inputs in a store.
+	ListManaged(ctx context.Context, in *ListManagedRequest, opts ...grpc.CallOption) (*ListManagedResponse, error)
+	// DeleteManaged deletes copies of a volume or a temporary input from a store.
+	DeleteManaged(ctx context.Context, in *DeleteManagedRequest, opts ...grpc.CallOption) (*DeleteManagedResponse, error)
 	// ExtractWeights stores the model files of a checkpoint as content of their own.
 	ExtractWeights(ctx context.Context, in *ExtractWeightsRequest, opts ...grpc.CallOption) (*ExtractWeightsResponse, error)
 	// Probe streams data to another agent, which measures the network path.
@@ -449,6 +455,26 @@ func (c *agentServiceClient) FindStored(ctx context.Context, in *FindStoredReque
 	return out, nil
 }
 
+func (c *agentServiceClient) ListManaged(ctx context.Context, in *ListManagedRequest, opts ...grpc.CallOption) (*ListManagedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListManagedResponse)
+	err := c.cc.Invoke(ctx, AgentService_ListManaged_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentServiceClient) DeleteManaged(ctx context.Context, in *DeleteManagedRequest, opts ...grpc.CallOption) (*DeleteManagedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteManagedResponse)
+	err := c.cc.Invoke(ctx, AgentService_DeleteManaged_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *agentServiceClient) ExtractWeights(ctx context.Context, in *ExtractWeightsRequest, opts ...grpc.CallOption) (*ExtractWeightsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ExtractWeightsResponse)
@@ -587,6 +613,10 @@ type AgentServiceServer interface {
 	CommitUpload(context.Context, *CommitUploadRequest) (*CommitUploadResponse, error)
 	// FindStored returns the newest checkpoint in a store that matches the request.
 	FindStored(context.Context, *FindStoredRequest) (*StoredVersion, error)
+	// ListManaged lists the copies of volumes and temporary inputs in a store.
+	ListManaged(context.Context, *ListManagedRequest) (*ListManagedResponse, error)
+	// DeleteManaged deletes copies of a volume or a temporary input from a store.
+	DeleteManaged(context.Context, *DeleteManagedRequest) (*DeleteManagedResponse, error)
 	// ExtractWeights stores the model files of a checkpoint as content of their own.
 	ExtractWeights(context.Context, *ExtractWeightsRequest) (*ExtractWeightsResponse, error)
 	// Probe streams data to another agent, which measures the network path.
@@ -660,6 +690,12 @@ func (UnimplementedAgentServiceServer) CommitUpload(context.Context, *CommitUplo
 }
 func (UnimplementedAgentServiceServer) FindStored(context.Context, *FindStoredRequest) (*StoredVersion, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindStored not implemented")
+}
+func (UnimplementedAgentServiceServer) ListManaged(context.Context, *ListManagedRequest) (*ListManagedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListManaged not implemented")
+}
+func (UnimplementedAgentServiceServer) DeleteManaged(context.Context, *DeleteManagedRequest) (*DeleteManagedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteManaged not implemented")
 }
 func (UnimplementedAgentServiceServer) ExtractWeights(context.Context, *ExtractWeightsRequest) (*ExtractWeightsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ExtractWeights not implemented")
@@ -925,6 +961,42 @@ func _AgentService_FindStored_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AgentService_ListManaged_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListManagedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).ListManaged(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_ListManaged_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).ListManaged(ctx, req.(*ListManagedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AgentService_DeleteManaged_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteManagedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).DeleteManaged(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_DeleteManaged_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).DeleteManaged(ctx, req.(*DeleteManagedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AgentService_ExtractWeights_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ExtractWeightsRequest)
 	if err := dec(in); err != nil {
@@ -1122,6 +1194,14 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindStored",
 			Handler:    _AgentService_FindStored_Handler,
+		},
+		{
+			MethodName: "ListManaged",
+			Handler:    _AgentService_ListManaged_Handler,
+		},
+		{
+			MethodName: "DeleteManaged",
+			Handler:    _AgentService_DeleteManaged_Handler,
 		},
 		{
 			MethodName: "ExtractWeights",

@@ -48,7 +48,10 @@ type StoredVersion struct {
 	// Set for a checkpoint that this cluster has uploaded. The store's JSON object omits the field.
 	Order *SaveOrder `protobuf:"bytes,3000,opt,name=order,proto3" json:"order,omitempty"`
 	// For an artifact version that is one part of an array's output, the ID of the job of that index.
-	ArrayJobId    string `protobuf:"bytes,3001,opt,name=array_job_id,json=arrayJobId,proto3" json:"array_job_id,omitempty"`
+	ArrayJobId string `protobuf:"bytes,3001,opt,name=array_job_id,json=arrayJobId,proto3" json:"array_job_id,omitempty"`
+	// Set for a managed copy, which the cluster reads and deletes by itself. The versions of volumes and the
+	// temporary inputs of jobs have managed copies.
+	Managed       *ManagedCopy `protobuf:"bytes,3700,opt,name=managed,proto3" json:"managed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +184,75 @@ func (x *StoredVersion) GetArrayJobId() string {
 	return ""
 }
 
+func (x *StoredVersion) GetManaged() *ManagedCopy {
+	if x != nil {
+		return x.Managed
+	}
+	return nil
+}
+
+// ManagedCopy has what a restored cluster needs to adopt a managed copy.
+type ManagedCopy struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The last generation, with its tag, that has recorded the copy. No other generation deletes the copy.
+	Generation    string            `protobuf:"bytes,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Volume        *VolumeProvenance `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"` // Set if the version belongs to a volume.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ManagedCopy) Reset() {
+	*x = ManagedCopy{}
+	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ManagedCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ManagedCopy) ProtoMessage() {}
+
+func (x *ManagedCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ManagedCopy.ProtoReflect.Descriptor instead.
+func (*ManagedCopy) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ManagedCopy) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ManagedCopy) GetGeneration() string {
+	if x != nil {
+		return x.Generation
+	}
+	return ""
+}
+
+func (x *ManagedCopy) GetVolume() *VolumeProvenance {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
 // SaveOrder orders the saves of a job that have the same time_ms. The cluster's time stops while the
 // clock of a new leader is behind.
 type SaveOrder struct {
@@ -195,7 +267,7 @@ type SaveOrder struct {
 
 func (x *SaveOrder) Reset() {
 	*x = SaveOrder{}
-	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	mi := &file_llmos_v1_store_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -207,7 +279,7 @@ func (x *SaveOrder) String() string {
 func (*SaveOrder) ProtoMessage() {}
 
 func (x *SaveOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[1]
+	mi := &file_llmos_v1_store_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -220,7 +292,7 @@ func (x *SaveOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveOrder.ProtoReflect.Descriptor instead.
 func (*SaveOrder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SaveOrder) GetRevision() uint32 {
@@ -260,7 +332,7 @@ type StoredPart struct {
 
 func (x *StoredPart) Reset() {
 	*x = StoredPart{}
-	mi := &file_llmos_v1_store_proto_msgTypes[2]
+	mi := &file_llmos_v1_store_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -272,7 +344,7 @@ func (x *StoredPart) String() string {
 func (*StoredPart) ProtoMessage() {}
 
 func (x *StoredPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[2]
+	mi := &file_llmos_v1_store_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -285,7 +357,7 @@ func (x *StoredPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPart.ProtoReflect.Descriptor instead.
 func (*StoredPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *StoredPart) GetRank() int32 {
@@ -344,7 +416,7 @@ type JobStoreStatus struct {
 
 func (x *JobStoreStatus) Reset() {
 	*x = JobStoreStatus{}
-	mi := &file_llmos_v1_store_proto_msgTypes[3]
+	mi := &file_llmos_v1_store_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -356,7 +428,7 @@ func (x *JobStoreStatus) String() string {
 func (*JobStoreStatus) ProtoMessage() {}
 
 func (x *JobStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[3]
+	mi := &file_llmos_v1_store_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -369,7 +441,7 @@ func (x *JobStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobStoreStatus.ProtoReflect.Descriptor instead.
 func (*JobStoreStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *JobStoreStatus) GetNewest() *StoredVersion {
@@ -407,7 +479,7 @@ type ArtifactStoreStatus struct {
 
 func (x *ArtifactStoreStatus) Reset() {
 	*x = ArtifactStoreStatus{}
-	mi := &file_llmos_v1_store_proto_msgTypes[4]
+	mi := &file_llmos_v1_store_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +491,7 @@ func (x *ArtifactStoreStatus) String() string {
 func (*ArtifactStoreStatus) ProtoMessage() {}
 
 func (x *ArtifactStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[4]
+	mi := &file_llmos_v1_store_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +504,7 @@ func (x *ArtifactStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactStoreStatus.ProtoReflect.Descriptor instead.
 func (*ArtifactStoreStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ArtifactStoreStatus) GetLocation() string {
@@ -474,7 +546,7 @@ type StoreResumeSpec struct {
 
 func (x *StoreResumeSpec) Reset() {
 	*x = StoreResumeSpec{}
-	mi := &file_llmos_v1_store_proto_msgTypes[5]
+	mi := &file_llmos_v1_store_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -486,7 +558,7 @@ func (x *StoreResumeSpec) String() string {
 func (*StoreResumeSpec) ProtoMessage() {}
 
 func (x *StoreResumeSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[5]
+	mi := &file_llmos_v1_store_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -499,7 +571,7 @@ func (x *StoreResumeSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreResumeSpec.ProtoReflect.Descriptor instead.
 func (*StoreResumeSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *StoreResumeSpec) GetJob() string {
@@ -520,14 +592,15 @@ func (x *StoreResumeSpec) GetStep() int64 {
 type RecordUpload struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       *StoredVersion         `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"` // Empty if the store has the complete version.
+	Error         string                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`         // Empty if the store has the complete version.
+	Started       bool                   `protobuf:"varint,3700,opt,name=started,proto3" json:"started,omitempty"` // The upload of a managed copy is about to start.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RecordUpload) Reset() {
 	*x = RecordUpload{}
-	mi := &file_llmos_v1_store_proto_msgTypes[6]
+	mi := &file_llmos_v1_store_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +612,7 @@ func (x *RecordUpload) String() string {
 func (*RecordUpload) ProtoMessage() {}
 
 func (x *RecordUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[6]
+	mi := &file_llmos_v1_store_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +625,7 @@ func (x *RecordUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordUpload.ProtoReflect.Descriptor instead.
 func (*RecordUpload) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RecordUpload) GetVersion() *StoredVersion {
@@ -569,6 +642,13 @@ func (x *RecordUpload) GetError() string {
 	return ""
 }
 
+func (x *RecordUpload) GetStarted() bool {
+	if x != nil {
+		return x.Started
+	}
+	return false
+}
+
 // UploadPartRequest makes a node copy content to a store. The node skips data that the store has.
 type UploadPartRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -579,7 +659,7 @@ type UploadPartRequest struct {
 
 func (x *UploadPartRequest) Reset() {
 	*x = UploadPartRequest{}
-	mi := &file_llmos_v1_store_proto_msgTypes[7]
+	mi := &file_llmos_v1_store_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +671,7 @@ func (x *UploadPartRequest) String() string {
 func (*UploadPartRequest) ProtoMessage() {}
 
 func (x *UploadPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[7]
+	mi := &file_llmos_v1_store_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +684,7 @@ func (x *UploadPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPartRequest.ProtoReflect.Descriptor instead.
 func (*UploadPartRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *UploadPartRequest) GetVersion() *StoredVersion {
@@ -623,7 +703,7 @@ type UploadPartResponse struct {
 
 func (x *UploadPartResponse) Reset() {
 	*x = UploadPartResponse{}
-	mi := &file_llmos_v1_store_proto_msgTypes[8]
+	mi := &file_llmos_v1_store_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +715,7 @@ func (x *UploadPartResponse) String() string {
 func (*UploadPartResponse) ProtoMessage() {}
 
 func (x *UploadPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[8]
+	mi := &file_llmos_v1_store_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +728,7 @@ func (x *UploadPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadPartResponse.ProtoReflect.Descriptor instead.
 func (*UploadPartResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{9}
 }
 
 // CommitUploadRequest makes a node add a version, whose parts are uploaded, to a store.
@@ -663,7 +743,7 @@ type CommitUploadRequest struct {
 
 func (x *CommitUploadRequest) Reset() {
 	*x = CommitUploadRequest{}
-	mi := &file_llmos_v1_store_proto_msgTypes[9]
+	mi := &file_llmos_v1_store_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -675,7 +755,7 @@ func (x *CommitUploadRequest) String() string {
 func (*CommitUploadRequest) ProtoMessage() {}
 
 func (x *CommitUploadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[9]
+	mi := &file_llmos_v1_store_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -688,7 +768,7 @@ func (x *CommitUploadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitUploadRequest.ProtoReflect.Descriptor instead.
 func (*CommitUploadRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CommitUploadRequest) GetVersion() *StoredVersion {
@@ -714,7 +794,7 @@ type CommitUploadResponse struct {
 
 func (x *CommitUploadResponse) Reset() {
 	*x = CommitUploadResponse{}
-	mi := &file_llmos_v1_store_proto_msgTypes[10]
+	mi := &file_llmos_v1_store_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -726,7 +806,7 @@ func (x *CommitUploadResponse) String() string {
 func (*CommitUploadResponse) ProtoMessage() {}
 
 func (x *CommitUploadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[10]
+	mi := &file_llmos_v1_store_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -739,7 +819,7 @@ func (x *CommitUploadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitUploadResponse.ProtoReflect.Descriptor instead.
 func (*CommitUploadResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{11}
 }
 
 // FindStoredRequest makes a node look up a checkpoint in a store.
@@ -754,7 +834,7 @@ type FindStoredRequest struct {
 
 func (x *FindStoredRequest) Reset() {
 	*x = FindStoredRequest{}
-	mi := &file_llmos_v1_store_proto_msgTypes[11]
+	mi := &file_llmos_v1_store_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +846,7 @@ func (x *FindStoredRequest) String() string {
 func (*FindStoredRequest) ProtoMessage() {}
 
 func (x *FindStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[11]
+	mi := &file_llmos_v1_store_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +859,7 @@ func (x *FindStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindStoredRequest.ProtoReflect.Descriptor instead.
 func (*FindStoredRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FindStoredRequest) GetLocation() string {
@@ -803,6 +883,203 @@ func (x *FindStoredRequest) GetCheckpoint() *StoreResumeSpec {
 	return nil
 }
 
+// ListManagedRequest makes a node list the managed copies of a cluster.
+type ListManagedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Has the location and the cluster's ID. With an artifact, the response has versions, and otherwise artifacts.
+	Scope         *StoredVersion `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListManagedRequest) Reset() {
+	*x = ListManagedRequest{}
+	mi := &file_llmos_v1_store_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListManagedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListManagedRequest) ProtoMessage() {}
+
+func (x *ListManagedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_store_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListManagedRequest.ProtoReflect.Descriptor instead.
+func (*ListManagedRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListManagedRequest) GetScope() *StoredVersion {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+// ListManagedResponse describes the managed copies in a store.
+type ListManagedResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Artifacts     []string               `protobuf:"bytes,1,rep,name=artifacts,proto3" json:"artifacts,omitempty"` // The artifacts that have complete or partial copies.
+	Versions      []*StoredVersion       `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListManagedResponse) Reset() {
+	*x = ListManagedResponse{}
+	mi := &file_llmos_v1_store_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListManagedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListManagedResponse) ProtoMessage() {}
+
+func (x *ListManagedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_store_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListManagedResponse.ProtoReflect.Descriptor instead.
+func (*ListManagedResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ListManagedResponse) GetArtifacts() []string {
+	if x != nil {
+		return x.Artifacts
+	}
+	return nil
+}
+
+func (x *ListManagedResponse) GetVersions() []*StoredVersion {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+// DeleteManagedRequest makes a node delete managed copies of one artifact.
+type DeleteManagedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Scope         *StoredVersion         `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"` // Has the location, the cluster's ID and the artifact.
+	Versions      []*StoredVersion       `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"`
+	All           bool                   `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"` // Delete every object of the artifact, including those of unfinished uploads.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteManagedRequest) Reset() {
+	*x = DeleteManagedRequest{}
+	mi := &file_llmos_v1_store_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteManagedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteManagedRequest) ProtoMessage() {}
+
+func (x *DeleteManagedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_store_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteManagedRequest.ProtoReflect.Descriptor instead.
+func (*DeleteManagedRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *DeleteManagedRequest) GetScope() *StoredVersion {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *DeleteManagedRequest) GetVersions() []*StoredVersion {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *DeleteManagedRequest) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+// DeleteManagedResponse means that the copies are deleted.
+type DeleteManagedResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteManagedResponse) Reset() {
+	*x = DeleteManagedResponse{}
+	mi := &file_llmos_v1_store_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteManagedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteManagedResponse) ProtoMessage() {}
+
+func (x *DeleteManagedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_store_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteManagedResponse.ProtoReflect.Descriptor instead.
+func (*DeleteManagedResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{16}
+}
+
 // StoredVersions lists the versions of one job name or artifact in a store, newest first.
 type StoredVersions struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -813,7 +1090,7 @@ type StoredVersions struct {
 
 func (x *StoredVersions) Reset() {
 	*x = StoredVersions{}
-	mi := &file_llmos_v1_store_proto_msgTypes[12]
+	mi := &file_llmos_v1_store_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +1102,7 @@ func (x *StoredVersions) String() string {
 func (*StoredVersions) ProtoMessage() {}
 
 func (x *StoredVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_store_proto_msgTypes[12]
+	mi := &file_llmos_v1_store_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +1115,7 @@ func (x *StoredVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredVersions.ProtoReflect.Descriptor instead.
 func (*StoredVersions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_store_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_store_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StoredVersions) GetVersions() []*StoredVersion {
@@ -852,7 +1129,7 @@ var File_llmos_v1_store_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_store_proto_rawDesc = "" +
 	"\n" +
-	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\"\xf4\x03\n" +
+	"\x14llmos/v1/store.proto\x12\bllmos.v1\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\x1a\x1bllmos/v1/volume_state.proto\"\xac\x04\n" +
 	"\rStoredVersion\x12\"\n" +
 	"\blocation\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\blocation\x12\x1c\n" +
 	"\x05queue\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x12!\n" +
@@ -872,7 +1149,15 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"R\x05order\x12,\n" +
 	"\farray_job_id\x18\xb9\x17 \x01(\tB\t\xc0\xf3\x18\n" +
 	"\x80\x99\x19\x80 R\n" +
-	"arrayJobId\"a\n" +
+	"arrayJobId\x126\n" +
+	"\amanaged\x18\xf4\x1c \x01(\v2\x15.llmos.v1.ManagedCopyB\x04\xc0\xf3\x18\vR\amanaged\"\x8e\x01\n" +
+	"\vManagedCopy\x12$\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\tclusterId\x12%\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\n" +
+	"generation\x122\n" +
+	"\x06volume\x18\x03 \x01(\v2\x1a.llmos.v1.VolumeProvenanceR\x06volume\"a\n" +
 	"\tSaveOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\rR\brevision\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12$\n" +
@@ -897,10 +1182,11 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"\x05error\x18\x04 \x01(\tR\x05error\"?\n" +
 	"\x0fStoreResumeSpec\x12\x18\n" +
 	"\x03job\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03job\x12\x12\n" +
-	"\x04step\x18\x02 \x01(\x03R\x04step\"W\n" +
+	"\x04step\x18\x02 \x01(\x03R\x04step\"x\n" +
 	"\fRecordUpload\x121\n" +
 	"\aversion\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\aversion\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"F\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1f\n" +
+	"\astarted\x18\xf4\x1c \x01(\bB\x04\xc0\xf3\x18\vR\astarted\"F\n" +
 	"\x11UploadPartRequest\x121\n" +
 	"\aversion\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\aversion\"\x14\n" +
 	"\x12UploadPartResponse\"\\\n" +
@@ -913,7 +1199,17 @@ const file_llmos_v1_store_proto_rawDesc = "" +
 	"\x05queue\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x05queue\x129\n" +
 	"\n" +
 	"checkpoint\x18\x03 \x01(\v2\x19.llmos.v1.StoreResumeSpecR\n" +
-	"checkpoint\"E\n" +
+	"checkpoint\"C\n" +
+	"\x12ListManagedRequest\x12-\n" +
+	"\x05scope\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\x05scope\"h\n" +
+	"\x13ListManagedResponse\x12\x1c\n" +
+	"\tartifacts\x18\x01 \x03(\tR\tartifacts\x123\n" +
+	"\bversions\x18\x02 \x03(\v2\x17.llmos.v1.StoredVersionR\bversions\"\x94\x01\n" +
+	"\x14DeleteManagedRequest\x12-\n" +
+	"\x05scope\x18\x01 \x01(\v2\x17.llmos.v1.StoredVersionR\x05scope\x12;\n" +
+	"\bversions\x18\x02 \x03(\v2\x17.llmos.v1.StoredVersionB\x06\x88\x99\x19\xa0\x8d\x06R\bversions\x12\x10\n" +
+	"\x03all\x18\x03 \x01(\bR\x03all\"\x17\n" +
+	"\x15DeleteManagedResponse\"E\n" +
 	"\x0eStoredVersions\x123\n" +
 	"\bversions\x18\x01 \x03(\v2\x17.llmos.v1.StoredVersionR\bversionsB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
@@ -929,39 +1225,51 @@ func file_llmos_v1_store_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_store_proto_rawDescData
 }
 
-var file_llmos_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_llmos_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_llmos_v1_store_proto_goTypes = []any{
-	(*StoredVersion)(nil),        // 0: llmos.v1.StoredVersion
-	(*SaveOrder)(nil),            // 1: llmos.v1.SaveOrder
-	(*StoredPart)(nil),           // 2: llmos.v1.StoredPart
-	(*JobStoreStatus)(nil),       // 3: llmos.v1.JobStoreStatus
-	(*ArtifactStoreStatus)(nil),  // 4: llmos.v1.ArtifactStoreStatus
-	(*StoreResumeSpec)(nil),      // 5: llmos.v1.StoreResumeSpec
-	(*RecordUpload)(nil),         // 6: llmos.v1.RecordUpload
-	(*UploadPartRequest)(nil),    // 7: llmos.v1.UploadPartRequest
-	(*UploadPartResponse)(nil),   // 8: llmos.v1.UploadPartResponse
-	(*CommitUploadRequest)(nil),  // 9: llmos.v1.CommitUploadRequest
-	(*CommitUploadResponse)(nil), // 10: llmos.v1.CommitUploadResponse
-	(*FindStoredRequest)(nil),    // 11: llmos.v1.FindStoredRequest
-	(*StoredVersions)(nil),       // 12: llmos.v1.StoredVersions
-	(*CheckpointTree)(nil),       // 13: llmos.v1.CheckpointTree
+	(*StoredVersion)(nil),         // 0: llmos.v1.StoredVersion
+	(*ManagedCopy)(nil),           // 1: llmos.v1.ManagedCopy
+	(*SaveOrder)(nil),             // 2: llmos.v1.SaveOrder
+	(*StoredPart)(nil),            // 3: llmos.v1.StoredPart
+	(*JobStoreStatus)(nil),        // 4: llmos.v1.JobStoreStatus
+	(*ArtifactStoreStatus)(nil),   // 5: llmos.v1.ArtifactStoreStatus
+	(*StoreResumeSpec)(nil),       // 6: llmos.v1.StoreResumeSpec
+	(*RecordUpload)(nil),          // 7: llmos.v1.RecordUpload
+	(*UploadPartRequest)(nil),     // 8: llmos.v1.UploadPartRequest
+	(*UploadPartResponse)(nil),    // 9: llmos.v1.UploadPartResponse
+	(*CommitUploadRequest)(nil),   // 10: llmos.v1.CommitUploadRequest
+	(*CommitUploadResponse)(nil),  // 11: llmos.v1.CommitUploadResponse
+	(*FindStoredRequest)(nil),     // 12: llmos.v1.FindStoredRequest
+	(*ListManagedRequest)(nil),    // 13: llmos.v1.ListManagedRequest
+	(*ListManagedResponse)(nil),   // 14: llmos.v1.ListManagedResponse
+	(*DeleteManagedRequest)(nil),  // 15: llmos.v1.DeleteManagedRequest
+	(*DeleteManagedResponse)(nil), // 16: llmos.v1.DeleteManagedResponse
+	(*StoredVersions)(nil),        // 17: llmos.v1.StoredVersions
+	(*VolumeProvenance)(nil),      // 18: llmos.v1.VolumeProvenance
+	(*CheckpointTree)(nil),        // 19: llmos.v1.CheckpointTree
 }
 var file_llmos_v1_store_proto_depIdxs = []int32{
-	2,  // 0: llmos.v1.StoredVersion.parts:type_name -> llmos.v1.StoredPart
-	1,  // 1: llmos.v1.StoredVersion.order:type_name -> llmos.v1.SaveOrder
-	13, // 2: llmos.v1.StoredPart.tree:type_name -> llmos.v1.CheckpointTree
-	0,  // 3: llmos.v1.JobStoreStatus.newest:type_name -> llmos.v1.StoredVersion
-	0,  // 4: llmos.v1.JobStoreStatus.resume:type_name -> llmos.v1.StoredVersion
-	0,  // 5: llmos.v1.RecordUpload.version:type_name -> llmos.v1.StoredVersion
-	0,  // 6: llmos.v1.UploadPartRequest.version:type_name -> llmos.v1.StoredVersion
-	0,  // 7: llmos.v1.CommitUploadRequest.version:type_name -> llmos.v1.StoredVersion
-	5,  // 8: llmos.v1.FindStoredRequest.checkpoint:type_name -> llmos.v1.StoreResumeSpec
-	0,  // 9: llmos.v1.StoredVersions.versions:type_name -> llmos.v1.StoredVersion
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	3,  // 0: llmos.v1.StoredVersion.parts:type_name -> llmos.v1.StoredPart
+	2,  // 1: llmos.v1.StoredVersion.order:type_name -> llmos.v1.SaveOrder
+	1,  // 2: llmos.v1.StoredVersion.managed:type_name -> llmos.v1.ManagedCopy
+	18, // 3: llmos.v1.ManagedCopy.volume:type_name -> llmos.v1.VolumeProvenance
+	19, // 4: llmos.v1.StoredPart.tree:type_name -> llmos.v1.CheckpointTree
+	0,  // 5: llmos.v1.JobStoreStatus.newest:type_name -> llmos.v1.StoredVersion
+	0,  // 6: llmos.v1.JobStoreStatus.resume:type_name -> llmos.v1.StoredVersion
+	0,  // 7: llmos.v1.RecordUpload.version:type_name -> llmos.v1.StoredVersion
+	0,  // 8: llmos.v1.UploadPartRequest.version:type_name -> llmos.v1.StoredVersion
+	0,  // 9: llmos.v1.CommitUploadRequest.version:type_name -> llmos.v1.StoredVersion
+	6,  // 10: llmos.v1.FindStoredRequest.checkpoint:type_name -> llmos.v1.StoreResumeSpec
+	0,  // 11: llmos.v1.ListManagedRequest.scope:type_name -> llmos.v1.StoredVersion
+	0,  // 12: llmos.v1.ListManagedResponse.versions:type_name -> llmos.v1.StoredVersion
+	0,  // 13: llmos.v1.DeleteManagedRequest.scope:type_name -> llmos.v1.StoredVersion
+	0,  // 14: llmos.v1.DeleteManagedRequest.versions:type_name -> llmos.v1.StoredVersion
+	0,  // 15: llmos.v1.StoredVersions.versions:type_name -> llmos.v1.StoredVersion
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_store_proto_init() }
@@ -972,13 +1280,14 @@ func file_llmos_v1_store_proto_init() {
 	file_llmos_v1_checkpoint_tree_proto_init()
 	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_since_proto_init()
+	file_llmos_v1_volume_state_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_store_proto_rawDesc), len(file_llmos_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

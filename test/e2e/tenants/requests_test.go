@@ -95,7 +95,7 @@ var deniedRPCs = strings.Fields(`
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
 	AgentService.TestNode AgentService.RunNodeHook AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles AgentService.StoreSavedFiles
-	AgentService.GetGangList
+	AgentService.GetGangList AgentService.ListManaged AgentService.DeleteManaged
 `)
 
 // endlessRPCs are read only up to their first message.

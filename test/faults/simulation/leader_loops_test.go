@@ -58,7 +58,8 @@ func startLeaderLoops(c *cluster) *leaderLoops {
 	log := slog.New(slog.DiscardHandler)
 	agent := func(n *pb.Node) (pb.AgentServiceClient, error) { return agentClient{loops: l, nodeID: n.Id}, nil }
 	go follower.Run(l.ctx, follower.Cluster{State: c.State, Now: time.Now, Agent: agent, Propose: l.propose, Log: log, ScanInterval: 2 * TickInterval})
-	go uploader.Run(l.ctx, uploader.Cluster{State: c.State, Agent: agent, Propose: l.propose, Log: log})
+	consistentState := func(ctx context.Context) (*state.State, error) { return c.State(), ctx.Err() }
+	go uploader.Run(l.ctx, uploader.Cluster{State: c.State, ConsistentState: consistentState, Agent: agent, Propose: l.propose, Log: log})
 	go notifier.Run(l.ctx, notifier.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Send: l.sendNotification, Authorizer: auth.NewAuthorizer(l),
 		JobHider: func(*auth.Principal) *auth.JobHider { return nil }, RankArray: func(string) *pb.ListRunsResponse { return nil }})
 	l.pools = pools.NewManager(pools.Cluster{State: c.State, Now: time.Now, Propose: l.propose, Log: log, Snapshot: l.poolSnapshot, NewJoinToken: l.newJoinToken,
@@ -213,4 +214,23 @@ func (a agentClient) CommitUpload(_ context.Context, req *pb.CommitUploadRequest
 		}
 		return nil
 	})
+}
+
+// ListManaged describes a store that has exactly the copies that the state lists.
+func (a agentClient) ListManaged(_ context.Context, req *pb.ListManagedRequest, _ ...grpc.CallOption) (*pb.ListManagedResponse, error) {
+	resp := &pb.ListManagedResponse{}
+	return resp, a.call("list "+req.Scope.Artifact, func(n *node) error {
+		st := n.c.State()
+		for v := range st.ArtifactVersions(req.Scope.Artifact) {
+			if v.Artifact == req.Scope.Artifact && state.HasManagedCopy(v) {
+				resp.Versions = append(resp.Versions, st.ManagedCopy(v, v.Store.Location, v.Store.Queue))
+			}
+		}
+		return nil
+	})
+}
+
+func (a agentClient) DeleteManaged(_ context.Context, req *pb.DeleteManagedRequest,
+	_ ...grpc.CallOption) (*pb.DeleteManagedResponse, error) {
+	return nil, a.call("delete "+req.Scope.Artifact, func(*node) error { return nil })
 }

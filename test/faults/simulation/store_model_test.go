@@ -118,10 +118,10 @@ func (s *storeModel) fetch(h *pb.Holding) bool {
 	canSend := func(id string) bool {
 		return c.nodeByID(id).isReachable() && c.nodeByID(id).store.has(k.ManifestSha256)
 	}
-	if h.Stored != nil {
+	if h.Stored != nil && h.Stored.Managed == nil {
 		return true
 	}
-	if !s.has(k.ManifestSha256) && !(s.n.isReachable() && slices.ContainsFunc(sources, canSend)) {
+	if !s.has(k.ManifestSha256) && !(s.n.isReachable() && (h.Stored != nil || slices.ContainsFunc(sources, canSend))) {
 		return false
 	}
 	if ref := s.refs[keyOf(k)]; ref == nil || !bytes.Equal(ref.checkpoint.ManifestSha256, k.ManifestSha256) {
