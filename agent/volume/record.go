@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"strings"
 
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -146,7 +145,7 @@ func NextStep(r *Record, orders *pb.VolumeOrders, inUse, isSetAside bool) Step {
 		return Store
 	case order != nil && r.IsRecorded && !isSetAside: // a later task on this node may use the files
 		return Keep
-	case orders.StateVersion >= stateversion.VolumeHistory:
+	case orders.WantsOffers:
 		return Release
 	case !r.IsRecorded:
 		return Store

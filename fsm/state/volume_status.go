@@ -126,7 +126,7 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 		return explain("delete files in a job, or raise the limit: "+command("resize")+" SIZE",
 			"uses %s and exceeds its size limit of %s", humanize.Bytes(v.UsedBytes), humanize.LimitBytes(d.LimitBytes))
 	case pb.VolumeStatus_VOLUME_STATUS_UNSTORED:
-		return explain("fix the cause, and the node retries; "+fallBack,
+		return explain("fix the cause or delete files in a job, and the node retries; "+fallBack,
 			"has changes that node %s cannot store: %s", node, v.Writer.Error)
 	}
 	return nil

@@ -192,13 +192,13 @@ func (c *Controller) sendVolumeOrders(s *session) {
 	for v := range c.st.NodeVolumes(s.node) {
 		orders = append(orders, c.buildVolumeOrder(v))
 	}
-	version := c.st.Cluster().GetStateVersion()
+	wantsOffers := c.st.Supports(stateversion.VolumeHistory)
 	isSame := func(a, b *pb.VolumeOrder) bool { return proto.Equal(a, b) }
-	if s.volumeOrders.GetStateVersion() == version && slices.EqualFunc(orders, s.volumeOrders.Orders, isSame) {
+	if s.volumeOrders != nil && s.volumeOrders.WantsOffers == wantsOffers && slices.EqualFunc(orders, s.volumeOrders.Orders, isSame) {
 		return
 	}
 	generation := compat.ClusterGeneration(c.st.Cluster()).Number
-	s.volumeOrders = &pb.VolumeOrders{Index: c.st.Index(), Generation: generation, StateVersion: version, Orders: orders}
+	s.volumeOrders = &pb.VolumeOrders{Index: c.st.Index(), Generation: generation, WantsOffers: wantsOffers, Orders: orders}
 	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Volumes{Volumes: s.volumeOrders}})
 }
 

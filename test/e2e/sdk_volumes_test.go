@@ -36,6 +36,8 @@ print(volume.status)
 print_exit_code(llmos.delete_volume, "site")
 print_exit_code(llmos.pull_volume, "site")
 print((llmos.pull_volume(volume.id, "earlier", version=volume.version) / "page").read_text(), end="")
+saved = llmos.save_volume("site", every="1h")
+print((llmos.pull_volume("site", "saved", version=saved) / "page").read_text(), end="")
 
 service.stop()
 print_exit_code(llmos.pull_volume, "site", "earlier")
@@ -70,6 +72,7 @@ in_use
 delete_volume 6
 pull_volume 6
 old
+new
 pull_volume 6
 new
 delete_volume 3

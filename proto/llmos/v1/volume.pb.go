@@ -958,7 +958,7 @@ type VolumeOrders struct {
 	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // Index of the state from which the list was made.
 	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Orders        []*VolumeOrder         `protobuf:"bytes,3,rep,name=orders,proto3" json:"orders,omitempty"`
-	StateVersion  uint32                 `protobuf:"varint,4,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
+	WantsOffers   bool                   `protobuf:"varint,4,opt,name=wants_offers,json=wantsOffers,proto3" json:"wants_offers,omitempty"` // The state version supports VOLUME_OUTCOME_OFFERED.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1014,11 +1014,11 @@ func (x *VolumeOrders) GetOrders() []*VolumeOrder {
 	return nil
 }
 
-func (x *VolumeOrders) GetStateVersion() uint32 {
+func (x *VolumeOrders) GetWantsOffers() bool {
 	if x != nil {
-		return x.StateVersion
+		return x.WantsOffers
 	}
-	return 0
+	return false
 }
 
 // VolumeOrder tells a node to keep the directory of a volume.
@@ -1966,14 +1966,14 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\fReportVolume\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
 	"\x06report\x18\x02 \x01(\v2\x16.llmos.v1.VolumeReportR\x06report\x123\n" +
-	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\"\x98\x01\n" +
+	"\acontent\x18\x03 \x01(\v2\x19.llmos.v1.ArtifactVersionR\acontent\"\x96\x01\n" +
 	"\fVolumeOrders\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12-\n" +
-	"\x06orders\x18\x03 \x03(\v2\x15.llmos.v1.VolumeOrderR\x06orders\x12#\n" +
-	"\rstate_version\x18\x04 \x01(\rR\fstateVersion\"\xec\x02\n" +
+	"\x06orders\x18\x03 \x03(\v2\x15.llmos.v1.VolumeOrderR\x06orders\x12!\n" +
+	"\fwants_offers\x18\x04 \x01(\bR\vwantsOffers\"\xec\x02\n" +
 	"\vVolumeOrder\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +

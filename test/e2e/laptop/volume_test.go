@@ -16,13 +16,18 @@ import (
 	"llmos/test/harness/wait"
 )
 
+func (l *laptop) getVolume(name string) *pb.VolumeView {
+	l.T.Helper()
+	list := &pb.ListVolumesResponse{}
+	l.Must(protojson.Unmarshal([]byte(l.runCLI("volume", "ls", name, "-o", "json").checkOutput(0).stdout), list))
+	return list.Volumes[0]
+}
+
 // waitForVolume waits until a volume has the given status, and its current version has two copies.
 func (l *laptop) waitForVolume(name string, status pb.VolumeStatus) (view *pb.VolumeView) {
 	l.T.Helper()
 	wait.For(l.T, "volume "+name+" to have "+status.String(), func() bool {
-		list := &pb.ListVolumesResponse{}
-		l.Must(protojson.Unmarshal([]byte(l.runCLI("volume", "ls", name, "-o", "json").checkOutput(0).stdout), list))
-		view = list.Volumes[0]
+		view = l.getVolume(name)
 		isReplicated := func(v *pb.ArtifactVersion) bool { return v.Version == view.Volume.Version && len(v.NodeIds) >= 2 }
 		return view.Status == status && slices.ContainsFunc(view.Versions, isReplicated)
 	})
@@ -61,6 +66,8 @@ func TestVolumeHasOneWriterAndMovesWithItsFiles(t *testing.T) {
 
 	l.runInVolume("head -c 3000000 /dev/urandom >large", "--follow").checkOutput(1, "volume db exceeded its size limit of 2 MiB")
 	l.waitForVolume("db", pb.VolumeStatus_VOLUME_STATUS_FULL)
+	l.runInVolume("cp large larger", "--follow").checkOutput(1, "volume db exceeded its size limit of 2 MiB")
+	l.runInVolume("rm larger", "--follow").checkOutput(0)
 	l.runCLI("volume", "resize", "db", "1Gi").checkOutput(0)
 	l.runInVolume("wc -c large; wc -l log", "--follow").checkOutput(0, "3000000 large", "5 log")
 	l.runCLI("volume", "pull", "db", "copy").checkOutput(0)
@@ -117,11 +124,14 @@ func TestVolumeFallsBackOnlyOnRequest(t *testing.T) {
 
 	l.Must(lost.StartAfterReboot())
 	l.WaitForOutput("set aside by a recovery", "volume", "ls", "db")
-	current := strconv.FormatUint(l.waitForVolume("db", pb.VolumeStatus_VOLUME_STATUS_IDLE).Volume.Version, 10)
+	view := l.waitForVolume("db", pb.VolumeStatus_VOLUME_STATUS_IDLE)
+	current := strconv.FormatUint(view.Volume.Version, 10)
+	setAside := view.Versions[slices.IndexFunc(view.Versions, func(v *pb.ArtifactVersion) bool { return v.Volume.SetAside })]
+	returned := strconv.FormatUint(setAside.Version, 10)
 	l.runInVolume("cat log", "--follow").checkOutput(0, "stored\nattempt2\n")
-	l.runCLI("volume", "pull", "db", "--version", "2", "returned").checkOutput(0)
+	l.runCLI("volume", "pull", "db", "--version", returned, "returned").checkOutput(0)
 	l.runProgram("", "cat", "returned/log").checkOutput(0, "stored\nattempt1\n")
-	l.runCLI("volume", "recover", "db", "--version", "2", "--yes").checkOutput(0)
+	l.runCLI("volume", "recover", "db", "--version", returned, "--yes").checkOutput(0)
 	l.runInVolume("cat log", "--follow").checkOutput(0, "stored\nattempt1\n")
 	l.runCLI("volume", "rm", "db", "--version", current, "--yes").checkOutput(0)
 	l.runCLI("volume", "ls", "db").checkOutput(0, "!set aside")
@@ -153,6 +163,37 @@ func TestVolumeKeepsFilesThatAreNewerThanTheBackup(t *testing.T) {
 	l.WaitForOutput("because the cluster was restored", "why", "reader")
 	l.runCLI("volume", "recover", "--all", "--yes").checkOutput(0)
 	l.WaitForLog("reader", "found before after.")
+}
+
+func TestRestoreAdoptsVolumesFromTheirCopies(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a restore takes several seconds")
+	}
+	l := startLaptop(t, 2)
+	l.runCLI("volume", "create", "db").checkOutput(0)
+	backup := filepath.Join(t.TempDir(), "cluster.backup")
+	l.MustRun("backup", backup)
+	t.Setenv("LLMOS_RECOVERY_KEY", strings.TrimSpace(l.MustRun("backup", "key")))
+	l.runCLI("volume", "rm", "db", "--yes").checkOutput(0)
+	l.runCLI("volume", "create", "db").checkOutput(0)
+	lost := l.Agents[0]
+	l.runInVolume("echo newest >log", "--follow", "--where", "node="+lost.Name).checkOutput(0)
+	l.writeProjectFiles("main.py", "print('hello')\n")
+	l.runCLI("workspace", "dev", "--where", "node="+lost.Name, "--env", "COLOR=teal", "--", "sh", "-c", "echo mine >notes").checkOutput(0)
+	l.waitForVolume("db", pb.VolumeStatus_VOLUME_STATUS_IDLE)
+	l.waitForVolume("dev", pb.VolumeStatus_VOLUME_STATUS_IDLE)
+
+	lost.KillHost()
+	l.Servers[0].Kill()
+	_, _, err := l.Restore(l.Ctx, backup)
+	l.Must(err)
+	l.WaitForOutput("db-", "volume", "ls") // the replaced volume has given up its name
+	l.WaitForOutput("dev ", "volume", "ls")
+	l.runCLI("volume", "recover", "--all", "--yes").checkOutput(0, "recovered 3 volumes")
+	l.MustRun("resume")
+	survivor := "node=" + l.Agents[1].Name
+	l.runInVolume("cat log", "--follow", "--where", survivor).checkOutput(0, "newest\n")
+	l.runCLI("workspace", "dev", "--where", survivor, "--", "sh", "-c", "echo $COLOR; cat notes").checkOutput(0, "teal", "mine", "!created")
 }
 
 func TestVolumeBelongsToTheUserOfEachTask(t *testing.T) {

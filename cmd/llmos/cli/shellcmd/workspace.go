@@ -224,7 +224,7 @@ func specForExistingWorkspace(a *clibase.App, cmd *cobra.Command, s *clibase.Ses
 	}
 	spec := proto.CloneOf(v.Workspace)
 	role := spec.Roles[0]
-	role.Volumes[0].Name = name // a restore can rename a volume
+	role.Volumes[0].Name = name                                 // a restore can rename a volume
 	if !runcmd.IsInteractiveSpec(spec) || len(role.Ports) > 0 { // a notebook or a batch job has used the volume as its home
 		spec = &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Queue: spec.Queue, Priority: jobspec.DefaultPriority, Roles: spec.Roles}
 		spec.May = []string{jobspec.PermissionSubmit}
@@ -320,4 +320,3 @@ func warnIfProjectIsNotInstalled(ctx context.Context, a *clibase.App, s *clibase
 	}
 	return nil
 }
-
