@@ -5,6 +5,8 @@ package dirarchive
 import (
 	"archive/tar"
 	"bytes"
+	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -150,5 +152,24 @@ func TestExtractWritesNothingOutside(t *testing.T) {
 	}
 	if got := runScript(t, outside, "ls; stat -c %h file"); got != "file\n1\n" {
 		t.Errorf("the other directory has %q, want one file with one link", got)
+	}
+}
+
+// BenchmarkWalk measures the part of a pause that grows with the number of files.
+func BenchmarkWalk(b *testing.B) {
+	for _, perDir := range []int{10, 100, 50_000} {
+		b.Run(fmt.Sprint(perDir, "-per-directory"), func(b *testing.B) {
+			root, err := os.OpenRoot(b.TempDir())
+			for i := 0; i < 50_000 && err == nil; i++ {
+				dir := fmt.Sprint("data/package-", i/perDir)
+				err = errors.Join(root.MkdirAll(dir, 0o755), root.WriteFile(fmt.Sprintf("%s/module_%d.py", dir, i), nil, 0o644))
+			}
+			for err == nil && b.Loop() {
+				err = Walk(b.Context(), root, WalkOptions{}, func(*Piece) error { return nil })
+			}
+			if err := errors.Join(err, root.Close()); err != nil {
+				b.Fatal(err)
+			}
+		})
 	}
 }

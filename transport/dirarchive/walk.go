@@ -12,9 +12,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 )
 
@@ -90,7 +88,7 @@ type walker struct {
 // directory meanwhile, Walk and Piece.WriteFile can return ErrChanged, or the pieces can mix several states.
 func Walk(ctx context.Context, root *os.Root, o WalkOptions, visit func(*Piece) error) error {
 	w := &walker{WalkOptions: o, ctx: ctx, visit: visit, firstLinks: map[uint64]string{}}
-	if err := w.walkDir(root, ".", 0); err != nil {
+	if err := w.walkDir(startListing(root, "."), ".", 0); err != nil {
 		return err
 	}
 	for _, name := range o.Deleted {
@@ -101,25 +99,32 @@ func Walk(ctx context.Context, root *os.Root, o WalkOptions, visit func(*Piece) 
 	return w.finishPack()
 }
 
-func (w *walker) walkDir(dir *os.Root, at string, depth int) error {
+// walkDir adds the entries below the directory at, and closes its listing.
+func (w *walker) walkDir(l *listing, at string, depth int) error {
+	defer l.close()
 	if depth > maxDepth {
 		return fmt.Errorf("%q is nested more than %d directories deep", at, maxDepth)
 	}
-	list, err := dir.Open(".")
-	if err != nil {
-		return w.skipIfChanged(readError(at, err))
-	}
-	entries, err := list.Readdir(-1)
-	_ = list.Close()
-	if err != nil {
-		return w.skipIfChanged(readError(at, err))
+	<-l.done
+	if l.err != nil {
+		return w.skipIfChanged(readError(at, l.err))
 	}
 	if err := w.ctx.Err(); err != nil {
 		return err
 	}
-	slices.SortFunc(entries, func(a, b fs.FileInfo) int { return strings.Compare(a.Name(), b.Name()) })
-	for _, info := range entries {
-		if err := w.walkEntry(dir, joinPath(at, info.Name()), info, depth); err != nil {
+	below := subdirectories{parent: l.dir, unread: l.entries}
+	defer below.close()
+	if depth < maxListAheadDepth {
+		below.ahead = listAhead
+	}
+	for _, info := range l.entries {
+		var err error
+		if info == nil {
+			err = w.skipIfChanged(readError(at, ErrChanged))
+		} else if err = w.addEntry(l.dir, joinPath(at, info.Name()), info); err == nil && info.IsDir() {
+			err = w.walkDir(below.next(), joinPath(at, info.Name()), depth+1)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -143,8 +148,8 @@ func (w *walker) skipIfChanged(err error) error {
 	return nil
 }
 
-// walkEntry adds the entry of dir whose path in the whole directory is at.
-func (w *walker) walkEntry(dir *os.Root, at string, info fs.FileInfo, depth int) (err error) {
+// addEntry adds the entry of dir whose path in the whole directory is at.
+func (w *walker) addEntry(dir *os.Root, at string, info fs.FileInfo) (err error) {
 	base := info.Name()
 	if !info.IsDir() && w.Include != nil && !w.Include(at, info) {
 		return nil
@@ -171,15 +176,7 @@ func (w *walker) walkEntry(dir *os.Root, at string, info fs.FileInfo, depth int)
 		return nil
 	}
 	h.Typeflag = tar.TypeDir
-	if err := w.add(packEntry{header: h, file: id}); err != nil {
-		return err
-	}
-	sub, err := dir.OpenRoot(base)
-	if err != nil {
-		return w.skipIfChanged(readError(at, err))
-	}
-	defer sub.Close()
-	return w.walkDir(sub, at, depth+1)
+	return w.add(packEntry{header: h, file: id})
 }
 
 func (w *walker) addFile(h *tar.Header, at string, info fs.FileInfo, id fileIdentity) error {
@@ -241,8 +238,8 @@ func (w *walker) add(e packEntry) error {
 // appendHeader appends a line that describes h. It avoids fmt, because a task can be paused during a walk.
 func appendHeader(text []byte, h *tar.Header) []byte {
 	text = append(text, h.Typeflag, ' ')
-	text = append(strconv.AppendQuote(text, h.Name), ' ')
-	text = append(strconv.AppendQuote(text, h.Linkname), ' ')
+	text = append(appendQuoted(text, h.Name), ' ')
+	text = append(appendQuoted(text, h.Linkname), ' ')
 	text = append(strconv.AppendInt(text, h.Mode, 8), ' ')
 	text = append(strconv.AppendInt(text, h.Size, 10), ' ')
 	text = append(strconv.AppendInt(text, h.ModTime.Unix(), 10), ' ')
@@ -250,6 +247,16 @@ func appendHeader(text []byte, h *tar.Header) []byte {
 		return append(text, "map[]\n"...)
 	}
 	return fmt.Appendf(text, "%q\n", h.PAXRecords)
+}
+
+// appendQuoted is strconv.AppendQuote, with a shortcut for text that needs no escapes.
+func appendQuoted(text []byte, s string) []byte {
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' {
+			return strconv.AppendQuote(text, s)
+		}
+	}
+	return append(append(append(text, '"'), s...), '"')
 }
 
 func (w *walker) finishPack() error {
@@ -264,7 +271,7 @@ func (w *walker) finishPack() error {
 		stamp := sha256.Sum256(w.stampText)
 		pack.Stamp = shortHash(stamp[:])
 	}
-	w.pack = Piece{}
+	w.pack = Piece{entries: make([]packEntry, 0, packEntries)}
 	w.bytes = 0
 	w.isUnstable = false
 	w.nameText = w.nameText[:0]

@@ -37,7 +37,7 @@ var metricLabels = map[string]string{
 var metricSections = []struct{ title, prefixes string }{
 	{"Servers", "server_ authority_ backup_ cluster_ key_"},
 	{"Nodes and GPUs", "node device cpu_ memory_ pool_"},
-	{"Checkpoints and artifacts", "artifact_ checkpoints_"},
+	{"Checkpoints and artifacts", "artifact_ checkpoints_ volume_"},
 	{"Jobs and queues", "job notifications_ oldest_pending_ queue_"},
 	{"Tasks", "task"},
 	{"Services", "service_"},
