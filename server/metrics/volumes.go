@@ -9,11 +9,11 @@ import (
 
 var (
 	volumeAgeDesc = newDesc("volume_stored_age_seconds",
-		"Age of the newest clean version of a volume that has its copies, or of the volume if there is none. "+
-			"An idle volume whose current version has its copies has no series.", "volume", "volume_id", "queue")
+		"Age of a volume's newest clean version that has its copies. An idle volume has no series unless it is unprotected.",
+		"volume", "volume_id", "queue")
 	volumeUnprotectedDesc = newDesc("volume_unprotected",
-		"1 if a volume has changes that are not on two nodes yet, cannot be stored, or may be on an unreachable node, otherwise 0. "+
-			"An idle volume whose current version has its copies has no series.", "volume", "volume_id", "queue")
+		"1 if a volume has changes that lack a second copy, cannot be stored or are on an unreachable node. 0 for other volumes in use.",
+		"volume", "volume_id", "queue")
 )
 
 // collectVolumes emits the volumes that can lose changes with one node.

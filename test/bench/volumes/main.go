@@ -203,7 +203,9 @@ func (b *bench) countIdleEntries(ctx context.Context) error {
 			return err
 		}
 	}
-	versions := lists[1].Volumes[0].Volume.Version - lists[0].Volumes[0].Volume.Version
-	fmt.Printf("       unchanged for %s at an interval of 1s: %d versions, %d Raft entries\n", idleTime, versions, lists[1].Index-lists[0].Index)
+	before, after := lists[0].Volumes[0].Volume, lists[1].Volumes[0].Volume
+	// Each report sets the stored time. Other entries, such as the servers' periodic comparison, also raise the index.
+	fmt.Printf("       unchanged for %s at an interval of 1s: %d versions, reported: %t, Raft entries of any kind: %d\n",
+		idleTime, after.Version-before.Version, after.StoredMs != before.StoredMs, lists[1].Index-lists[0].Index)
 	return b.llmos(ctx, "volume", "save", "data", "--every", "1h")
 }
