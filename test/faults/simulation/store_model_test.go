@@ -140,6 +140,7 @@ func (s *storeModel) tick() {
 }
 
 func (n *node) AcknowledgeContent(saved []*pb.CheckpointReport, unknown []*pb.Checkpoint) {
+	slices.SortStableFunc(saved, func(a, b *pb.CheckpointReport) int { return keyOf(a.Checkpoint).compare(keyOf(b.Checkpoint)) })
 	for _, report := range saved {
 		if report.Volume != nil {
 			n.volumes.acknowledge(report, unknown)

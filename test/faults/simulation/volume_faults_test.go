@@ -55,16 +55,31 @@ type damagedCopy struct {
 	foundAt    time.Duration
 }
 
-// damageVolumeCopies damages some or all copies of a volume's current version.
-func (c *cluster) damageVolumeCopies() {
-	v := c.State().FindVolume(Pick(c.World, volumeNames...), "team", "ada")
-	if v == nil {
-		return
+func (c *cluster) damageSomeVolume() {
+	if v := c.State().FindVolume(Pick(c.World, volumeNames...), "team", "ada"); v != nil {
+		c.damageVolumeCopies(v)
 	}
+}
+
+// damageMovingVolume damages a volume that a placement takes from the node with its directory.
+func (c *cluster) damageMovingVolume(v *pb.Volume) {
+	hasDirectory := func(n *node) bool {
+		return n.id != v.NodeId && slices.ContainsFunc(n.volumes.dirs, func(d *volumeDir) bool { return d.volumeID() == v.Definition.Id })
+	}
+	if c.Now() < faultsUntil && slices.ContainsFunc(c.nodes, hasDirectory) && c.Enabled("damage-moving-volumes") && c.OneIn(2) {
+		c.damageVolumeCopies(v)
+	}
+}
+
+// damageVolumeCopies damages some or all copies of a volume's current version.
+func (c *cluster) damageVolumeCopies(v *pb.Volume) {
 	key := refKey{artifact: taskconventions.VolumeArtifact(v.Definition.Id), epoch: v.Version}
 	for _, n := range c.nodes {
 		ref := n.store.refs[key]
-		if ref == nil || c.OneIn(4) {
+		// No node can tell damage right after its verification from damage after the deletion of its directory.
+		store := n.volumes.stores[v.Definition.Id]
+		isJustVerified := store != nil && store.sent != nil && !store.isOffer
+		if ref == nil || isJustVerified || c.OneIn(4) {
 			continue
 		}
 		digest := string(ref.checkpoint.ManifestSha256)

@@ -107,6 +107,7 @@ func (p *volumePromises) recordVersions(volumeID string) {
 func (p *volumePromises) recordPlacement(job *pb.Job) {
 	for _, m := range state.VolumeMounts(job.Spec) {
 		p.histories[m.Id].tasks[state.TaskID(job.Id, job.Epoch, 0)] = true
+		p.c.damageMovingVolume(p.c.State().Volume(m.Id))
 	}
 }
 

@@ -50,6 +50,7 @@ func (p *volumePromises) checkProtection(before *state.State, commands []*pb.Com
 		if v == nil || !slices.ContainsFunc(commands, concernsVolumes) {
 			continue
 		}
+		p.checkRepair(v)
 		for version := range st.VolumeVersions(v) {
 			digest := string(version.ManifestSha256)
 			hasCopies := len(version.NodeIds) >= min(state.DefaultReplicaCount, len(slices.Collect(st.Nodes())))
@@ -63,6 +64,23 @@ func (p *volumePromises) checkProtection(before *state.State, commands []*pb.Com
 				p.checkDeletedVersion(id, version)
 			}
 		}
+	}
+}
+
+// checkRepair fails if users are told to give up files that the volume's last node has, and can store again.
+func (p *volumePromises) checkRepair(v *pb.Volume) {
+	st := p.c.State()
+	current := state.VolumeVersion(st, v, v.Version)
+	isUnreachable := state.StatusOfVolume(st, v) == pb.VolumeStatus_VOLUME_STATUS_UNREACHABLE
+	isNodeReady := st.Node(v.NodeId).GetState() == pb.NodeState_NODE_STATE_READY
+	if !isUnreachable || !isNodeReady || v.SaveError != "" || len(current.GetNodeIds()) > 0 {
+		return
+	}
+	isIntact := func(d *volumeDir) bool {
+		return d.record.Lease == v.Lease && d.volumeID() == v.Definition.Id && bytes.Equal(d.files.label().digest(), current.GetManifestSha256())
+	}
+	if slices.ContainsFunc(p.c.nodeByID(v.NodeId).volumes.dirs, isIntact) {
+		p.c.Failf("volume %s needs a recovery, although its directory on %s is intact", v.Definition.Name, v.NodeId)
 	}
 }
 

@@ -50,7 +50,7 @@ func (u *users) volumeEventKinds() (kinds []EventKind) {
 	add("isolate-writer", 90*time.Second, faultsUntil, u.c.isolateWriter)
 	add("restore-volumes", 3*time.Minute, faultsUntil, func() { u.c.injectOn(faultKind{"restore-backup", restoreBackup}, u.c.nodes[0]) })
 	add("cut-power", time.Minute, faultsUntil, u.c.cutPowerOfWriter)
-	add("damage-volume", 40*time.Second, faultsUntil, u.c.damageVolumeCopies)
+	add("damage-volume", 40*time.Second, faultsUntil, u.c.damageSomeVolume)
 	add("save-volume", 30*time.Second, usersUntil, u.saveVolume)
 	add("fill-disk", time.Minute, faultsUntil, func() {
 		Pick(u.c.World, u.c.nodes...).volumes.diskFullUntil = min(u.c.Now()+time.Minute, faultsUntil)

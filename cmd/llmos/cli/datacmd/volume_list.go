@@ -164,5 +164,11 @@ func describeVersionRole(a *clibase.App, view *pb.VolumeView, version *pb.Artifa
 	if s.GetCrashedMs() > 0 {
 		role += "; last clean version before a crash"
 	}
+	switch store := version.Store; {
+	case store.GetStoredMs() > 0:
+		role += "; in the store"
+	case store.GetError() != "":
+		role += "; the upload to the store failed: " + clibase.SanitizeLine(store.Error)
+	}
 	return role
 }
