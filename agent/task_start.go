@@ -142,6 +142,11 @@ func (s *taskStart) openVolumes(ctx context.Context) error {
 	if len(s.assignment.GetVolumes()) == 0 {
 		return nil
 	}
+	for _, v := range s.assignment.Volumes {
+		if v.Warning != "" {
+			s.warnings = append(s.warnings, v.Warning)
+		}
+	}
 	defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing the volumes on node "+s.site.NodeName)()
 	return s.volumes.Open(ctx, s.assignment, s.reportWaiting)
 }

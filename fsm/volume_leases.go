@@ -140,6 +140,7 @@ func (a *applier) applyWriterReport(v *pb.Volume, c *pb.ReportVolume) *pb.Fault 
 			return a.recordNewestFiles(v, c)
 		}
 		v.SaveError = cmp.Or(truncateText(report.Error), v.SaveError)
+		v.UsedBytes = cmp.Or(report.UsedBytes, v.UsedBytes)
 		return nil
 	case report.TaskId != v.Writer.TaskId || a.txn.Allocation(report.TaskId) != nil:
 		return conflictError("", "volume %s is still in use by task %s", v.Definition.Name, v.Writer.TaskId)
@@ -224,7 +225,9 @@ func (a *applier) answerOffer(v *pb.Volume, c *pb.ReportVolume) *pb.Fault {
 	}
 	for _, version := range a.versionsWithContent(v, c.Content) {
 		others := slices.DeleteFunc(slices.Clone(version.NodeIds), func(id string) bool { return !isOtherCopy(id) })
-		if len(others) < state.DefaultReplicaCount {
+		// Nobody may have read the other copies for a day, so they count only if the node cannot make its own.
+		hasOtherCopies := c.Report.Error != "" && len(others) >= state.DefaultReplicaCount
+		if isInHistory := version.Volume.ExpiresMs > 0; !isInHistory && !hasOtherCopies {
 			return needed
 		}
 	}

@@ -147,6 +147,7 @@ func (a *applier) recordNewestFiles(v *pb.Volume, c *pb.ReportVolume) *pb.Fault 
 		if report.Unclean {
 			a.keepLastCleanVersion(v)
 		}
+		a.changeVolumeState(v, v.Version, func(s *pb.VolumeState) { s.HasDeletedFiles = report.DeletesFiles })
 		a.makeVersionCurrent(v, number)
 	}
 	a.changeVolumeState(v, v.Version, func(s *pb.VolumeState) { s.SaveRequest = v.SavesAnswered })
@@ -182,10 +183,9 @@ func (a *applier) settleVolume(v *pb.Volume) {
 	a.releaseManagedCopies(v)
 	line := a.volumeLine(v)
 	copies := min(state.DefaultReplicaCount, max(a.txn.NodeCount(), 1))
-	isConfirmed := state.IsVolumeConfirmed(a.txn, v) // otherwise nodes may still report versions and copies
 	for i, s := range state.PlanVolumeHistory(v, line, copies, a.txn.TimeMS()) {
 		switch {
-		case s == nil && isConfirmed:
+		case s == nil && state.CanPruneVolumeVersion(a.txn, v, line[i]):
 			a.deleteVolumeVersion(v, line[i].Version)
 		case s == nil:
 			a.changeVolumeState(v, line[i].Version, func(s *pb.VolumeState) { s.Deferred = false })

@@ -93,9 +93,24 @@ func TestPauseEndsWhenAgentDisappears(t *testing.T) {
 }
 
 func TestSignalsPauseTaskWithoutCgroup(t *testing.T) {
+	const count = `sh -c 'while :; do /bin/echo x >>$FILE; done'`
+	for program, script := range map[string]string{
+		"bash":   "set -m; " + count, // a shell with job control would continue after a child that it sees stopped
+		"script": "set -m; script -qc \"" + count + "\" /dev/null",
+	} {
+		t.Run(program, func(t *testing.T) {
+			if _, err := osexec.LookPath(program); err != nil {
+				t.Skip(err)
+			}
+			checkSignalsPause(t, script)
+		})
+	}
+}
+
+func checkSignalsPause(t *testing.T, script string) {
 	file := filepath.Join(t.TempDir(), "count")
-	// A shell with job control would report a child that it sees stopped.
-	shell := osexec.Command("bash", "-c", "set -m; sh -c 'while :; do /bin/echo x >>"+file+"; done'; echo $? >"+file+".status")
+	shell := osexec.Command("bash", "-c", script+"; echo $? >$FILE.status")
+	shell.Env = append(os.Environ(), "FILE="+file)
 	if err := shell.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -75,8 +75,12 @@ func (v Volume) measure(allowed int64) (used int64, failure string) {
 }
 
 func (v Volume) describeExcess() string {
-	return fmt.Sprintf("volume %s exceeded its size limit of %s; its files are kept; "+
-		"delete some, or raise the limit: llmos volume resize %[1]s SIZE", v.Name, humanize.LimitBytes(v.LimitBytes))
+	remedy := "raise the limit"
+	if v.IsHome {
+		remedy += " and reopen the workspace"
+	}
+	return fmt.Sprintf("volume %s exceeded its size limit of %s; its files are kept; delete some, or %s: llmos volume resize %[1]s SIZE",
+		v.Name, humanize.LimitBytes(v.LimitBytes), remedy)
 }
 
 // stopLargestWriter terminates the process that is writing the largest file of v, and tells the user.

@@ -29,6 +29,7 @@ type stamps struct {
 	Added          map[string]int64 `json:"added,omitempty"`
 	UsedBytes      int64            `json:"used_bytes,omitempty"`
 	RewrittenBytes int64            `json:"rewritten_bytes,omitempty"` // see pb.VolumeState
+	DeletesFiles   bool             `json:"deletes_files,omitempty"`   // see pb.VolumeReport
 }
 
 func (s *stamps) addedBytes() (sum int64) {

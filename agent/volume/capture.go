@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -50,6 +49,7 @@ type capturedPiece struct {
 	file      chunk.TreeFile
 	stamp     string // see stamps.Pieces
 	diskBytes int64
+	paths     []string // of the entries of a pack that this capture has copied
 }
 
 // capture is a copy of a directory. Its pieces are in the base or in the scratch directory.
@@ -193,7 +193,7 @@ func (c *capture) pass(ctx context.Context, mode passMode) (result passResult, e
 
 // copyPiece copies p into the scratch directory. With keepsStamp, later passes can rely on the piece's stamp.
 func (c *capture) copyPiece(ctx context.Context, root *os.Root, p *dirarchive.Piece, mode passMode, keepsStamp bool) (capturedPiece, error) {
-	var piece capturedPiece
+	piece := capturedPiece{paths: p.Paths()}
 	files := dirarchive.Files{Root: root}
 	if keepsStamp && c.hasReliableTimes {
 		piece.stamp = p.Stamp
@@ -247,46 +247,4 @@ func (c *capture) commit(ctx context.Context) (*chunk.Manifest, error) {
 	}
 	defer top.Close()
 	return c.store.AddTree(ctx, chunk.TreeSource{Name: taskconventions.VolumeContentName, Root: top, OwnerUID: -1, Files: files})
-}
-
-// describe returns the stamps of the committed content m. old has those of the base.
-func (c *capture) describe(m *chunk.Manifest, old stamps) stamps {
-	digest := m.Digest()
-	s := stamps{Digest: digest[:], Pieces: map[string]string{}, Added: map[string]int64{}}
-	shared := c.piecesSharedWithBase(m)
-	for key, piece := range c.pieces {
-		s.Pieces[key] = piece.stamp
-		s.UsedBytes += piece.diskBytes
-		if !shared[key] {
-			s.Added[key] = piece.diskBytes
-		}
-	}
-	for key, bytes := range old.Added {
-		if !shared[key] {
-			s.RewrittenBytes += bytes
-		}
-	}
-	if bytes.Equal(old.Digest, s.Digest) { // the servers may not have recorded the content yet
-		s.Added = old.Added
-		s.RewrittenBytes = old.RewrittenBytes
-	}
-	return s
-}
-
-func (c *capture) piecesSharedWithBase(m *chunk.Manifest) map[string]bool {
-	if c.base == nil {
-		return nil
-	}
-	inBase := map[string]int{}
-	for i, e := range c.base.Manifest().Entries {
-		inBase[dirarchive.PieceKey(path.Base(e.Path))] = i
-	}
-	shared := map[string]bool{}
-	for i, e := range m.Entries {
-		key := dirarchive.PieceKey(path.Base(e.Path))
-		if k, exists := inBase[key]; exists && !e.Dir {
-			shared[key] = m.HasSameFile(i, c.base.Manifest(), k)
-		}
-	}
-	return shared
 }

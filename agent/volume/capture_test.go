@@ -104,6 +104,12 @@ func TestQuietVolumeNeedsNoPauseAndAddsOnlyItsChanges(t *testing.T) {
 		t.Errorf("after an edit, the version has %q in %d files and adds %v, want the edit in one rewritten piece",
 			files["file1000"], len(files), second.Added)
 	}
+	v.must(os.Remove(filepath.Join(v.data, "file500")))
+	third, err := v.storeIdle(t.Context(), v.store, false)
+	v.must(err)
+	if second.DeletesFiles || !third.DeletesFiles {
+		t.Errorf("DeletesFiles is %t after an edit and %t after a deletion, want false and true", second.DeletesFiles, third.DeletesFiles)
+	}
 }
 
 func TestVersionHasWritesThroughMapping(t *testing.T) {

@@ -9,7 +9,9 @@ import (
 
 	"llmos/agent/exec/diskusage"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/proto/util/removeall"
+	"llmos/transport/chunk"
 )
 
 // This file applies the leader's orders to the directories of one volume.
@@ -73,7 +75,7 @@ func (m *Manager) reconcileVolume(ctx context.Context, id string, orders *pb.Vol
 		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
 		report.Error = unreadable.Error()
 	}
-	if m.isDue(report, Keep) {
+	if (report.Error == "" || report.Error != order.LastError) && m.isDue(report, Keep) {
 		m.content.ReportVolume(report, nil)
 	}
 }
@@ -125,8 +127,9 @@ func (m *Manager) trackUnstored(r *Record, isUnstored bool) {
 
 // release deletes a directory that no task will get, unless its files could be lost that way.
 func (m *Manager) release(ctx context.Context, d *directory, orders *pb.VolumeOrders) error {
-	if !m.content.OfferVolume(ctx, d.record.Offer(), d.record.Digest) {
-		if err := m.storeAndReport(ctx, d, orders, Release); err != nil {
+	if !m.content.OfferVolume(ctx, d.record.Offer(""), d.record.Digest) {
+		err := m.storeAndReport(ctx, d, orders, Release)
+		if err != nil && !(d.record.IsRecorded && m.content.OfferVolume(ctx, d.record.Offer(err.Error()), d.record.Digest)) {
 			return err
 		}
 	}
@@ -147,9 +150,7 @@ func (m *Manager) storeAndReport(ctx context.Context, d *directory, orders *pb.V
 	})
 	if err != nil {
 		if ctx.Err() == nil && step != Release {
-			failure := d.record.FailureReport(orders, step, err.Error())
-			failure.UsedBytes, _ = diskusage.AllocatedBytes([]string{d.root()}, nil) // err names a directory that is too deep
-			m.content.ReportVolume(failure, d.record.Proof)
+			m.reportFailure(d, orders, step, err)
 		}
 		return err
 	}
@@ -158,6 +159,18 @@ func (m *Manager) storeAndReport(ctx context.Context, d *directory, orders *pb.V
 		r.IsRecorded = true
 		r.Generation = orders.Generation
 	})
+}
+
+func (m *Manager) reportFailure(d *directory, orders *pb.VolumeOrders, step Step, err error) {
+	reason := err.Error()
+	if errors.Is(err, chunk.ErrNoSpace) { // the exact numbers change all the time
+		reserve := humanize.LimitBytes(m.content.Store.Reserve)
+		reason = "not enough disk space for a copy of the changed files, plus the reserve of " + reserve
+	}
+	if failure := d.record.FailureReport(orders, step, reason); failure != nil {
+		failure.UsedBytes, _ = diskusage.AllocatedBytes([]string{d.root()}, nil) // reason names a directory that is too deep
+		m.content.ReportVolume(failure, d.record.Proof)
+	}
 }
 
 func (m *Manager) withStoreSlot(ctx context.Context, do func() error) error {
@@ -175,6 +188,7 @@ func (m *Manager) reportFiles(ctx context.Context, d *directory, report *pb.Volu
 	report.UsedBytes = files.UsedBytes
 	report.AddedBytes = files.addedBytes()
 	report.RewrittenBytes = files.RewrittenBytes
+	report.DeletesFiles = files.DeletesFiles
 	report.AgeMs = time.Since(files.takenAt).Milliseconds()
 	return m.content.ReportVolumeFiles(ctx, report, d.record.Proof, files.manifest)
 }

@@ -178,30 +178,35 @@ func (r *Record) Report(orders *pb.VolumeOrders, step Step) *pb.VolumeReport {
 	return report
 }
 
-// FailureReport returns the report for a step that has failed.
+// FailureReport returns the report for a step that has failed, or nil if the servers know of the failure.
 func (r *Record) FailureReport(orders *pb.VolumeOrders, step Step, reason string) *pb.VolumeReport {
 	report := r.Report(orders, step)
 	report.Error = strings.ToValidUTF8(reason, "?")
+	if report.SaveRequest == 0 && report.Error == FindOrder(orders, r.Definition.GetId()).GetLastError() {
+		return nil
+	}
 	if step != Save {
 		report.Outcome = pb.VolumeOutcome_VOLUME_OUTCOME_FAILED
 	}
 	return report
 }
 
-// Offer returns the report that asks whether the node can delete the directory.
-func (r *Record) Offer() *pb.VolumeReport {
+// Offer returns the report that asks whether the node can delete the directory. storeError is empty unless
+// the node has failed to store the files.
+func (r *Record) Offer(storeError string) *pb.VolumeReport {
 	return &pb.VolumeReport{
 		Definition: r.Definition,
 		Lease:      r.Lease,
 		Outcome:    pb.VolumeOutcome_VOLUME_OUTCOME_OFFERED,
 		Generation: r.Generation,
 		Recorded:   r.IsRecorded,
+		Error:      strings.ToValidUTF8(storeError, "?"),
 	}
 }
 
 // IsNews reports whether the servers need to learn of a version that was taken for an order.
 func IsNews(order *pb.VolumeOrder, digest []byte) bool {
-	return order.SaveRequest > 0 || order.HasSaveError || !bytes.Equal(order.ManifestSha256, digest)
+	return order.SaveRequest > 0 || order.LastError != "" || !bytes.Equal(order.ManifestSha256, digest)
 }
 
 // ReportWithoutDirectory answers an order about an ended task or a repair, if no directory can.

@@ -71,8 +71,8 @@ func (m *Manager) saveIfDue(ctx context.Context, d *directory, orders *pb.Volume
 		return nil
 	}
 	m.dueSave(order)
-	if err != nil && (order.SaveRequest > 0 || !order.HasSaveError) {
-		m.content.ReportVolume(d.record.FailureReport(orders, Save, err.Error()), d.record.Proof)
+	if err != nil {
+		m.reportFailure(d, orders, Save, err)
 	}
 	return err
 }
@@ -90,6 +90,10 @@ func (m *Manager) save(ctx context.Context, d *directory, orders *pb.VolumeOrder
 	defer m.content.Store.Unpin(digest)
 	if !IsNews(FindOrder(orders, d.record.Definition.GetId()), digest[:]) {
 		return nil
+	}
+	// The next task continues with the directory, so a crash must not leave it older than the version.
+	if err := d.sync(); err != nil {
+		return err
 	}
 	if err := d.update(func(r *Record) { r.Sequence++ }); err != nil {
 		return err

@@ -49,6 +49,10 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 		s = &pb.ContentSummary{}
 	}
 	isVolumeVersion := taskconventions.IsVolumeArtifact(c.version.GetArtifact())
+	if c.version.GetVolume() != nil && slices.Contains(s.Names, c.version.Source) { // another version of the same volume
+		s.SizeBytes += c.version.Volume.AddedBytes
+		return s
+	}
 	switch {
 	case c.volume != nil || isVolumeVersion:
 		s.Volumes++
@@ -90,6 +94,15 @@ func versionContent(r contentReader, v *pb.ArtifactVersion) storedContent {
 	return storedContent{version: v, isStored: r.Supports(stateversion.RemovalLoss) && v.Store.GetStoredMs() > 0}
 }
 
+// appendNeededVersion omits a version that only the history of a volume keeps, if it never got a second copy.
+// Such a version may fit on no other node.
+func appendNeededVersion(all []storedContent, r contentReader, v *pb.ArtifactVersion) []storedContent {
+	if s := v.Volume; s.GetExpiresMs() > 0 && !s.HadCopies && s.CrashedMs == 0 {
+		return all
+	}
+	return append(all, versionContent(r, v))
+}
+
 // jobsOfParts returns the distinct jobs of parts, which must be grouped by job.
 func jobsOfParts(parts iter.Seq[*pb.Checkpoint]) (ids []string) {
 	for part := range parts {
@@ -103,7 +116,7 @@ func jobsOfParts(parts iter.Seq[*pb.Checkpoint]) (ids []string) {
 // neededContent returns a node's artifact versions, its changes to volumes, and its checkpoints that jobs need.
 func (x *ContentIndex) neededContent(nodeID string) (all []storedContent) {
 	for v := range x.st.NodeArtifacts(nodeID) {
-		all = append(all, versionContent(x.st, v))
+		all = appendNeededVersion(all, x.st, v)
 	}
 	all = appendVolumeChanges(all, x.st.NodeVolumes(nodeID))
 	for _, id := range jobsOfParts(x.st.NodeCheckpoints(nodeID)) {
@@ -180,7 +193,7 @@ func (s *State) LastCopies(nodeID string) *pb.ContentSummary {
 func (t *Txn) LastCopies(nodeID string) *pb.ContentSummary {
 	var all []storedContent
 	for _, v := range t.NodeArtifacts(nodeID) {
-		all = append(all, versionContent(t, v))
+		all = appendNeededVersion(all, t, v)
 	}
 	all = appendVolumeChanges(all, slices.Values(t.NodeVolumes(nodeID)))
 	for _, id := range jobsOfParts(slices.Values(t.NodeCheckpoints(nodeID))) {

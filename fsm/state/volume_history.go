@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -177,7 +178,8 @@ func (h *volumeHistory) expiry(version *pb.ArtifactVersion, position int, extraB
 		return 0
 	}
 	replacedMS := version.Volume.ReplacedMs
-	if position <= maxRecentVersions && extraBytes <= size/2+recentAllowanceBytes {
+	isCheap := extraBytes <= size/2+recentAllowanceBytes
+	if position <= maxRecentVersions && (isCheap || version.Volume.HasDeletedFiles) {
 		expiresMS = replacedMS + hourlyHistoryMS
 	}
 	// The history has the version that was current at each full hour and day of the volume's life.
@@ -190,6 +192,12 @@ func (h *volumeHistory) expiry(version *pb.ArtifactVersion, position int, extraB
 	keepFor(hourMS, hourlyHistoryMS)
 	keepFor(dayMS, dailyHistoryMS)
 	return expiresMS
+}
+
+// CanPruneVolumeVersion reports whether a version can leave the history. Until a user has recovered a restored
+// volume, nodes may still report what the versions from before the restore need to find their place.
+func CanPruneVolumeVersion(r VolumeReader, v *pb.Volume, version *pb.ArtifactVersion) bool {
+	return IsVolumeConfirmed(r, v) || !compat.ClusterGeneration(r.Cluster()).IsEarlierEpoch(version.Version)
 }
 
 // HasLeftVolumeHistory reports whether a version belongs to a volume, and its time in the history has ended.

@@ -107,6 +107,9 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 			return explain("fix the cause, and the node retries; "+fallBack,
 				"has no intact stored copy, and node %s cannot store its directory again: %s", node, v.SaveError)
 		}
+		if v.Writer == nil && len(VolumeVersion(r, v, v.Version).GetNodeIds()) == 0 && r.Supports(stateversion.VolumeHistory) {
+			return explain(fallBack, "has no copy of its newest files, because the copies were damaged or their nodes were removed")
+		}
 		if last := r.Node(v.NodeId); last == nil || isNodeReady(last) {
 			return explain(fallBack, "has its newest files only on nodes that are unreachable or were removed")
 		}
@@ -130,6 +133,21 @@ func ExplainVolume(r VolumeReader, v *pb.Volume) *pb.Explanation {
 			"has changes that node %s cannot store: %s", node, v.Writer.Error)
 	}
 	return nil
+}
+
+// DescribeUncleanVolume returns a warning if the next task of v gets the files that a crash has left, or "".
+func DescribeUncleanVolume(r VolumeReader, v *pb.Volume) string {
+	if !VolumeVersion(r, v, v.Version).GetVolume().GetUnclean() {
+		return ""
+	}
+	name := v.Definition.Name
+	text := "volume " + name + " has the files that a crash of its host has left, so recent changes can be missing or damaged"
+	for _, version := range VolumeLine(v, r.VolumeVersions(v)) {
+		if !version.Volume.Unclean {
+			return fmt.Sprintf("%s; to get the last clean files, run: llmos volume pull %s --version %d", text, name, version.Version)
+		}
+	}
+	return text
 }
 
 // ExplainFailedSave describes why the running task of v has no recent version, or returns nil.

@@ -3,6 +3,8 @@ package api
 import (
 	"context"
 	"fmt"
+	"slices"
+	"time"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -22,7 +24,7 @@ func (s *clusterService) SaveVolume(ctx context.Context, req *pb.SaveVolumeReque
 		return nil, err
 	}
 	if req.Request != 0 {
-		return progressOfSave(st, v, req.Request)
+		return progressOfSave(st, v, req.Request, time.Now())
 	}
 	save := &pb.ChangeVolume_Save{Save: &pb.VolumeSave{IntervalMs: req.IntervalMs}}
 	res, err := s.changeVolume(ctx, &pb.ChangeVolume{VolumeId: v.Definition.Id, Change: save})
@@ -35,7 +37,7 @@ func (s *clusterService) SaveVolume(ctx context.Context, req *pb.SaveVolumeReque
 	if v = st.Volume(res.VolumeId); v == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the volume was removed in the meantime")
 	}
-	return progressOfSave(st, v, v.SavesRequested)
+	return progressOfSave(st, v, v.SavesRequested, time.Now())
 }
 
 // findTaskVolume returns a volume that a task mounts.
@@ -74,7 +76,7 @@ func findVolumeToSave(ctx context.Context, st *state.State, req *pb.SaveVolumeRe
 }
 
 // progressOfSave returns an error if the request cannot succeed without a user's help.
-func progressOfSave(st *state.State, v *pb.Volume, request uint64) (*pb.SaveVolumeResponse, error) {
+func progressOfSave(st *state.State, v *pb.Volume, request uint64, now time.Time) (*pb.SaveVolumeResponse, error) {
 	why := state.ExplainFailedSave(v)
 	isAnswered := v.SavesAnswered >= request
 	switch state.StatusOfVolume(st, v) {
@@ -94,17 +96,49 @@ func progressOfSave(st *state.State, v *pb.Volume, request uint64) (*pb.SaveVolu
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", why.Reason).Hint("%s", why.Remedy)
 	}
 	resp.Done = v.Version == 0
-	resp.Reason = "another node is copying volume " + v.Definition.Name
+	var waiting *pb.ArtifactVersion // the oldest version that would answer the request
 	// Frequent versions may never let the current one get its copies, so each version since the request counts.
 	for _, version := range state.VolumeLine(v, st.VolumeVersions(v)) {
-		if version.Volume.HadCopies && (version.Version == v.Version || version.Volume.SaveRequest >= request) {
-			resp.Version = version.Version
-			resp.Done = true
-			break
+		switch {
+		case version.Version != v.Version && version.Volume.SaveRequest < request:
+		case version.Volume.HadCopies:
+			return &pb.SaveVolumeResponse{Request: request, Version: version.Version, Done: true}, nil
+		default:
+			waiting = version
 		}
 	}
-	if resp.Done {
-		resp.Reason = ""
+	if waiting == nil {
+		return resp, nil
 	}
+	if cause := whyNoSecondCopy(st, v, waiting, now); cause != "" {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "version %d of volume %s is stored on only one node, because %s",
+			waiting.Version, v.Definition.Name, cause).
+			Hint("llmos keeps trying; to check the nodes and their disks, run: llmos nodes")
+	}
+	resp.Reason = "volume " + v.Definition.Name + " is stored on one node, and is waiting for its second copy"
 	return resp, nil
+}
+
+// A request waits for a second copy as long as a slow link would need.
+const (
+	minSecondCopyTime       = 2 * time.Minute
+	minCopiedBytesPerSecond = 4 << 20
+)
+
+// whyNoSecondCopy returns "" while a version of v can be expected to get its second copy.
+func whyNoSecondCopy(st *state.State, v *pb.Volume, version *pb.ArtifactVersion, now time.Time) string {
+	limit := minSecondCopyTime + time.Duration(version.Volume.UsedBytes/minCopiedBytesPerSecond)*time.Second
+	takenMS := version.CreatedMs
+	if version.Version == v.Version {
+		takenMS = v.StoredMs
+	}
+	if now.Sub(time.UnixMilli(takenMS)) > limit {
+		return "no other node has finished a copy within " + limit.String()
+	}
+	for n := range st.Nodes() {
+		if state.IsNodeInService(n) && n.Unfit == "" && !slices.Contains(version.NodeIds, n.Id) {
+			return ""
+		}
+	}
+	return "all other nodes are unreachable, drained or unfit"
 }

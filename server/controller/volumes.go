@@ -170,6 +170,7 @@ func (c *Controller) assignedVolumes(t *pb.Task, role *pb.RoleSpec) (all []*pb.A
 		}
 		assigned.Lease = v.Lease
 		assigned.UsedBytes = v.UsedBytes
+		assigned.Warning = state.DescribeUncleanVolume(c.st, v)
 		assigned.Continued = v.Writer.Continued
 		assigned.Proof = c.prover.VolumeProof(v.Definition, v.Lease, t.NodeId)
 		if m.Project != "" {
@@ -203,17 +204,17 @@ func (c *Controller) sendVolumeOrders(s *session) {
 }
 
 func (c *Controller) buildVolumeOrder(v *pb.Volume) *pb.VolumeOrder {
-	order := &pb.VolumeOrder{Definition: v.Definition, Lease: v.Lease, NeedsRepair: v.NeedsRepair}
+	order := &pb.VolumeOrder{Definition: v.Definition, Lease: v.Lease, NeedsRepair: v.NeedsRepair, LastError: v.SaveError}
 	w := v.Writer
 	switch {
 	case w == nil:
 	case c.st.Allocation(w.TaskId) == nil:
 		task := c.st.Task(w.TaskId)
 		order.EndedTaskId = w.TaskId
+		order.LastError = w.Error
 		order.MayHaveChanges = w.Continued || task == nil || task.StartedMs > 0
 	case c.st.Supports(stateversion.VolumeHistory):
 		order.SaveIntervalMs = taskconventions.VolumeSaveIntervalMS(v.SaveIntervalMs)
-		order.HasSaveError = v.SaveError != ""
 		if v.SavesRequested > v.SavesAnswered {
 			order.SaveRequest = v.SavesRequested
 		}
@@ -239,5 +240,5 @@ func (c *Controller) hasLeftVolumeHistory(version *pb.ArtifactVersion, nowMS int
 	if !state.HasLeftVolumeHistory(version, nowMS) {
 		return false
 	}
-	return state.IsVolumeConfirmed(c.st, c.st.Volume(taskconventions.VolumeOfArtifact(version.Artifact)))
+	return state.CanPruneVolumeVersion(c.st, c.st.Volume(taskconventions.VolumeOfArtifact(version.Artifact)), version)
 }

@@ -1,6 +1,7 @@
 package metrics_test
 
 import (
+	"bytes"
 	"encoding/json"
 	"os"
 	"regexp"
@@ -18,13 +19,17 @@ var (
 	labelMatcher      = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
 )
 
-// declaredMetrics returns the labels of every metric that metrics.go declares, keyed by metric
+// declaredMetrics returns the labels of every metric that the package declares, keyed by metric
 // name.
 func declaredMetrics(t *testing.T) map[string][]string {
 	t.Helper()
-	source, err := os.ReadFile("metrics.go")
-	if err != nil {
-		t.Fatal(err)
+	var source []byte
+	for _, file := range []string{"metrics.go", "volumes.go"} {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		source = append(source, bytes.ReplaceAll(text, []byte(",\n\t\t"), []byte(", "))...)
 	}
 	out := map[string][]string{}
 	for _, m := range metricDeclaration.FindAllStringSubmatch(string(source), -1) {

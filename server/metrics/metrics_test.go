@@ -13,6 +13,7 @@ import (
 	"llmos/fsm"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/server/gateway"
 	"llmos/server/metrics"
 )
@@ -175,5 +176,23 @@ func TestReinstalledHostHasSeparateSeries(t *testing.T) {
 	got := scrapeMetrics(&fakeSource{st: newClusterState(t, silent, again), isLeader: true})
 	if !strings.Contains(got, `llmos_node_unfit{node="gpu-3"} 1`) || !strings.Contains(got, `llmos_node_unfit{node="n-3"} 1`) {
 		t.Errorf("the metrics lack llmos_node_unfit series, want the new node by name and the old node by ID:\n%s", got)
+	}
+}
+
+func TestVolumeWithOneCopyIsUnprotected(t *testing.T) {
+	content := &pb.ArtifactVersion{ManifestSha256: make([]byte, 32), ContentName: taskconventions.VolumeContentName, NodeIds: []string{"n-1"}}
+	volume := &pb.NewVolume{Definition: &pb.VolumeDefinition{Name: "db", Queue: "default", LimitBytes: 1 << 30}, Content: content}
+	create := &pb.Command{Op: &pb.Command_ChangeVolume{ChangeVolume: &pb.ChangeVolume{Change: &pb.ChangeVolume_Create{Create: volume}}}}
+	st := newClusterState(t, create)
+	id := st.FindVolume("db", "default", "").Definition.Id
+	got := scrapeMetrics(&fakeSource{st: st, isLeader: true})
+	labels := `{queue="default",volume="db",volume_id="` + id + `"} `
+	if !strings.Contains(got, "llmos_volume_unprotected"+labels+"1\n") || !strings.Contains(got, "llmos_volume_stored_age_seconds"+labels) {
+		t.Errorf("the metrics do not show the volume as unprotected:\n%s", got)
+	}
+	hold := &pb.HoldArtifact{NodeId: "n-2", Artifact: taskconventions.VolumeArtifact(id), Version: 1, ManifestSha256: content.ManifestSha256}
+	st = newClusterState(t, create, &pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}})
+	if got := scrapeMetrics(&fakeSource{st: st, isLeader: true}); strings.Contains(got, "llmos_volume_") {
+		t.Errorf("an idle volume with two copies has a series:\n%s", got)
 	}
 }

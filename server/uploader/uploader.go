@@ -24,6 +24,9 @@ import (
 )
 
 const (
+	// planIdleFactor limits the CPU time of the plans, which visit every version in the cluster.
+	planIdleFactor = 20
+
 	scanInterval = 500 * time.Millisecond
 	// maxUploadsPerStore applies to each store separately, so that an unreachable store delays no other.
 	maxUploadsPerStore = 16
@@ -78,6 +81,7 @@ func Run(ctx context.Context, c Cluster) {
 	defer tick.Stop()
 	byKey, running, results := map[string]*progress{}, map[string]int{}, make(chan result)
 	var settled *state.State // the last state that needed no upload
+	var nextPlanAt time.Time
 	var final finalSaves
 	sweeps := sweeper{stale: map[series]bool{}, failed: map[series]bool{}}
 	for {
@@ -107,7 +111,12 @@ func Run(ctx context.Context, c Cluster) {
 			st.SameVolumes(settled) && st.StateVersion() == settled.StateVersion() {
 			continue
 		}
+		if time.Now().Before(nextPlanAt) {
+			continue
+		}
+		start := time.Now()
 		plan := planUploads(st, final)
+		nextPlanAt = time.Now().Add(planIdleFactor * time.Since(start))
 		final = plan.final
 		sweeps.addSweeps(plan)
 		if settled = nil; len(plan.due) == 0 && !plan.waiting {

@@ -31,3 +31,6 @@ var overlayXattrs = []string{opaqueXattr, "trusted.overlay.redirect", "trusted.o
 
 // PieceKey returns the part of a piece's name that does not depend on the piece's position.
 func PieceKey(name string) string { return name[strings.IndexByte(name, '-')+1:] }
+
+// IsPack reports whether the piece with the given name lists entries.
+func IsPack(name string) bool { return strings.HasSuffix(name, packSuffix) }

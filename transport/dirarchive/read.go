@@ -96,7 +96,7 @@ func ReadTopEntry(src Source, name string, limit int64) (data []byte, found bool
 // packs returns the names of the packs in the order of their entries.
 func (src Source) packs() []string {
 	names := slices.Sorted(maps.Keys(src.Sizes))
-	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, packSuffix) })
+	return slices.DeleteFunc(names, func(name string) bool { return !IsPack(name) })
 }
 
 type reader struct {

@@ -74,6 +74,14 @@ func (p *Piece) Slot() string {
 	return p.entries[0].header.Name + "/" + packSuffix
 }
 
+// Paths returns the paths of the entries of a pack, or nil for the data of a large file.
+func (p *Piece) Paths() (paths []string) {
+	for _, e := range p.entries {
+		paths = append(paths, e.header.Name)
+	}
+	return paths
+}
+
 // WriteFile makes the file at path equal to p, and returns its size. For the data of a large file, it writes
 // only the blocks that differ, so a second call with the same path costs little.
 func (p *Piece) WriteFile(ctx context.Context, files Files, path string) (int64, error) {

@@ -44,6 +44,11 @@ func Suspend(ctx context.Context, list func() []*Process, send func(*Process, un
 					return nil, err
 				}
 			}
+			// Programs such as script and sudo stop themselves if a SIGCHLD says that their child has stopped.
+			// The kernel drops that signal while this one is pending.
+			if len(p.children) > 0 {
+				send(p, unix.SIGCHLD)
+			}
 		}
 		if len(suspended) == before {
 			return resume, nil

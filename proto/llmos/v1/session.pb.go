@@ -2352,6 +2352,7 @@ type AssignedVolume struct {
 	Obstacle      string                 `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"`                      // If set, the task must not start, for this reason.
 	Workspace     *JobSpec               `protobuf:"bytes,9,opt,name=workspace,proto3" json:"workspace,omitempty"`                    // See Volume.workspace. The node stores the spec with the files.
 	UsedBytes     int64                  `protobuf:"varint,10,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"` // See Volume.used_bytes.
+	Warning       string                 `protobuf:"bytes,11,opt,name=warning,proto3" json:"warning,omitempty"`                       // For the task's user.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2454,6 +2455,13 @@ func (x *AssignedVolume) GetUsedBytes() int64 {
 		return x.UsedBytes
 	}
 	return 0
+}
+
+func (x *AssignedVolume) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 // PeerHosts extends Assignment.reachable. A job, the replicas of its services and its spares are peers,
@@ -5328,7 +5336,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe5\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xff\x02\n" +
 	"\x0eAssignedVolume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -5345,7 +5353,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tworkspace\x18\t \x01(\v2\x11.llmos.v1.JobSpecR\tworkspace\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\n" +
-	" \x01(\x03R\tusedBytes\"\"\n" +
+	" \x01(\x03R\tusedBytes\x12\x18\n" +
+	"\awarning\x18\v \x01(\tR\awarning\"\"\n" +
 	"\tPeerHosts\x12\x15\n" +
 	"\x05hosts\x18\xa2\x16 \x03(\tR\x05hosts\"\xf9\x02\n" +
 	"\bGangList\x12\x12\n" +

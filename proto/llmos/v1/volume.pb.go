@@ -748,7 +748,7 @@ type VolumeReport struct {
 	TaskId     string                 `protobuf:"bytes,3,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"` // The last task of the lease.
 	Outcome    VolumeOutcome          `protobuf:"varint,4,opt,name=outcome,proto3,enum=llmos.v1.VolumeOutcome" json:"outcome,omitempty"`
 	UsedBytes  int64                  `protobuf:"varint,5,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
-	Error      string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"` // With VOLUME_OUTCOME_FAILED or VOLUME_OUTCOME_IN_USE.
+	Error      string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"` // Why the node cannot store the files.
 	// These fields describe stored files; see VolumeState.
 	Sequence       uint64 `protobuf:"varint,7,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	Unclean        bool   `protobuf:"varint,8,opt,name=unclean,proto3" json:"unclean,omitempty"`
@@ -759,6 +759,7 @@ type VolumeReport struct {
 	// With VOLUME_OUTCOME_OFFERED: the generation that knows the lease, and whether it has recorded the files.
 	Generation    uint64 `protobuf:"varint,13,opt,name=generation,proto3" json:"generation,omitempty"`
 	Recorded      bool   `protobuf:"varint,14,opt,name=recorded,proto3" json:"recorded,omitempty"`
+	DeletesFiles  bool   `protobuf:"varint,15,opt,name=deletes_files,json=deletesFiles,proto3" json:"deletes_files,omitempty"` // The stored files lack a path of the preceding version.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -887,6 +888,13 @@ func (x *VolumeReport) GetGeneration() uint64 {
 func (x *VolumeReport) GetRecorded() bool {
 	if x != nil {
 		return x.Recorded
+	}
+	return false
+}
+
+func (x *VolumeReport) GetDeletesFiles() bool {
+	if x != nil {
+		return x.DeletesFiles
 	}
 	return false
 }
@@ -1033,8 +1041,8 @@ type VolumeOrder struct {
 	SaveIntervalMs int64  `protobuf:"varint,5,opt,name=save_interval_ms,json=saveIntervalMs,proto3" json:"save_interval_ms,omitempty"` // If positive, the node takes versions while the lease's task runs.
 	SaveRequest    uint64 `protobuf:"varint,6,opt,name=save_request,json=saveRequest,proto3" json:"save_request,omitempty"`            // If positive, the node must answer this request for a version.
 	ManifestSha256 []byte `protobuf:"bytes,7,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`    // The current version, if the servers list the node as a holder.
-	HasSaveError   bool   `protobuf:"varint,8,opt,name=has_save_error,json=hasSaveError,proto3" json:"has_save_error,omitempty"`
-	NeedsRepair    bool   `protobuf:"varint,9,opt,name=needs_repair,json=needsRepair,proto3" json:"needs_repair,omitempty"` // See Volume.needs_repair.
+	LastError      string `protobuf:"bytes,8,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`                   // The failure that the servers have recorded. The node need not repeat it.
+	NeedsRepair    bool   `protobuf:"varint,9,opt,name=needs_repair,json=needsRepair,proto3" json:"needs_repair,omitempty"`            // See Volume.needs_repair.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1118,11 +1126,11 @@ func (x *VolumeOrder) GetManifestSha256() []byte {
 	return nil
 }
 
-func (x *VolumeOrder) GetHasSaveError() bool {
+func (x *VolumeOrder) GetLastError() string {
 	if x != nil {
-		return x.HasSaveError
+		return x.LastError
 	}
-	return false
+	return ""
 }
 
 func (x *VolumeOrder) GetNeedsRepair() bool {
@@ -1940,7 +1948,7 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1b\n" +
 	"\tstored_ms\x18\x03 \x01(\x03R\bstoredMs\x12)\n" +
-	"\x10discards_changes\x18\x04 \x01(\bR\x0fdiscardsChanges\"\x96\x04\n" +
+	"\x10discards_changes\x18\x04 \x01(\bR\x0fdiscardsChanges\"\xc1\x04\n" +
 	"\fVolumeReport\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -1962,7 +1970,8 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\r \x01(\x04B\x04\xc0\xf3\x18\vR\n" +
 	"generation\x12 \n" +
-	"\brecorded\x18\x0e \x01(\bB\x04\xc0\xf3\x18\vR\brecorded\"\x8c\x01\n" +
+	"\brecorded\x18\x0e \x01(\bB\x04\xc0\xf3\x18\vR\brecorded\x12)\n" +
+	"\rdeletes_files\x18\x0f \x01(\bB\x04\xc0\xf3\x18\vR\fdeletesFiles\"\x8c\x01\n" +
 	"\fReportVolume\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
 	"\x06report\x18\x02 \x01(\v2\x16.llmos.v1.VolumeReportR\x06report\x123\n" +
@@ -1973,7 +1982,7 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12-\n" +
 	"\x06orders\x18\x03 \x03(\v2\x15.llmos.v1.VolumeOrderR\x06orders\x12!\n" +
-	"\fwants_offers\x18\x04 \x01(\bR\vwantsOffers\"\xec\x02\n" +
+	"\fwants_offers\x18\x04 \x01(\bR\vwantsOffers\"\xe5\x02\n" +
 	"\vVolumeOrder\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -1983,8 +1992,9 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x10may_have_changes\x18\x04 \x01(\bR\x0emayHaveChanges\x12(\n" +
 	"\x10save_interval_ms\x18\x05 \x01(\x03R\x0esaveIntervalMs\x12!\n" +
 	"\fsave_request\x18\x06 \x01(\x04R\vsaveRequest\x12'\n" +
-	"\x0fmanifest_sha256\x18\a \x01(\fR\x0emanifestSha256\x12$\n" +
-	"\x0ehas_save_error\x18\b \x01(\bR\fhasSaveError\x12!\n" +
+	"\x0fmanifest_sha256\x18\a \x01(\fR\x0emanifestSha256\x12\x1d\n" +
+	"\n" +
+	"last_error\x18\b \x01(\tR\tlastError\x12!\n" +
 	"\fneeds_repair\x18\t \x01(\bR\vneedsRepair\"\xda\x01\n" +
 	"\x13CreateVolumeRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +

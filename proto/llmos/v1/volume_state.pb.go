@@ -122,22 +122,23 @@ func (x *VolumeDefinition) GetCreatedMs() int64 {
 type VolumeState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The lease and the sequence number order the versions of a volume by age.
-	Lease          uint64 `protobuf:"varint,1,opt,name=lease,proto3" json:"lease,omitempty"`
-	Sequence       uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	InUse          bool   `protobuf:"varint,3,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`                             // The lease continued after the version was taken.
-	Unclean        bool   `protobuf:"varint,4,opt,name=unclean,proto3" json:"unclean,omitempty"`                                      // The files are those that a crash of the host has left.
-	SetAside       bool   `protobuf:"varint,5,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`                    // A recovery has given up the version. Only a user deletes such a version.
-	HadCopies      bool   `protobuf:"varint,6,opt,name=had_copies,json=hadCopies,proto3" json:"had_copies,omitempty"`                 // The version has had as many copies as the cluster can give it.
-	Deferred       bool   `protobuf:"varint,7,opt,name=deferred,proto3" json:"deferred,omitempty"`                                    // The version gets its second copy after the copy of an earlier version is complete.
-	UsedBytes      int64  `protobuf:"varint,8,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`                 // Disk space of the files.
-	AddedBytes     int64  `protobuf:"varint,9,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`              // The part of used_bytes that the preceding version lacks.
-	RewrittenBytes int64  `protobuf:"varint,10,opt,name=rewritten_bytes,json=rewrittenBytes,proto3" json:"rewritten_bytes,omitempty"` // The part of the preceding version's added_bytes that this version lacks.
-	ReplacedMs     int64  `protobuf:"varint,11,opt,name=replaced_ms,json=replacedMs,proto3" json:"replaced_ms,omitempty"`             // When a newer version became current. 0 for the current version.
-	CrashedMs      int64  `protobuf:"varint,12,opt,name=crashed_ms,json=crashedMs,proto3" json:"crashed_ms,omitempty"`                // If set, this was the last clean version when a crash was found at that time.
-	ExpiresMs      int64  `protobuf:"varint,13,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`                // When the version leaves the history. 0 if llmos keeps the version for another reason.
-	SaveRequest    uint64 `protobuf:"varint,14,opt,name=save_request,json=saveRequest,proto3" json:"save_request,omitempty"`          // The files are at least as new as this request; see Volume.saves_requested.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	Lease           uint64 `protobuf:"varint,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Sequence        uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	InUse           bool   `protobuf:"varint,3,opt,name=in_use,json=inUse,proto3" json:"in_use,omitempty"`                                  // The lease continued after the version was taken.
+	Unclean         bool   `protobuf:"varint,4,opt,name=unclean,proto3" json:"unclean,omitempty"`                                           // The files are those that a crash of the host has left.
+	SetAside        bool   `protobuf:"varint,5,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`                         // A recovery has given up the version. Only a user deletes such a version.
+	HadCopies       bool   `protobuf:"varint,6,opt,name=had_copies,json=hadCopies,proto3" json:"had_copies,omitempty"`                      // The version has had as many copies as the cluster can give it.
+	Deferred        bool   `protobuf:"varint,7,opt,name=deferred,proto3" json:"deferred,omitempty"`                                         // The version gets its second copy after the copy of an earlier version is complete.
+	UsedBytes       int64  `protobuf:"varint,8,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`                      // Disk space of the files.
+	AddedBytes      int64  `protobuf:"varint,9,opt,name=added_bytes,json=addedBytes,proto3" json:"added_bytes,omitempty"`                   // The part of used_bytes that the preceding version lacks.
+	RewrittenBytes  int64  `protobuf:"varint,10,opt,name=rewritten_bytes,json=rewrittenBytes,proto3" json:"rewritten_bytes,omitempty"`      // The part of the preceding version's added_bytes that this version lacks.
+	ReplacedMs      int64  `protobuf:"varint,11,opt,name=replaced_ms,json=replacedMs,proto3" json:"replaced_ms,omitempty"`                  // When a newer version became current. 0 for the current version.
+	CrashedMs       int64  `protobuf:"varint,12,opt,name=crashed_ms,json=crashedMs,proto3" json:"crashed_ms,omitempty"`                     // If set, this was the last clean version when a crash was found at that time.
+	ExpiresMs       int64  `protobuf:"varint,13,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`                     // When the version leaves the history. 0 if llmos keeps the version for another reason.
+	SaveRequest     uint64 `protobuf:"varint,14,opt,name=save_request,json=saveRequest,proto3" json:"save_request,omitempty"`               // The files are at least as new as this request; see Volume.saves_requested.
+	HasDeletedFiles bool   `protobuf:"varint,15,opt,name=has_deleted_files,json=hasDeletedFiles,proto3" json:"has_deleted_files,omitempty"` // The next version lacks some paths of this one.
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VolumeState) Reset() {
@@ -268,6 +269,13 @@ func (x *VolumeState) GetSaveRequest() uint64 {
 	return 0
 }
 
+func (x *VolumeState) GetHasDeletedFiles() bool {
+	if x != nil {
+		return x.HasDeletedFiles
+	}
+	return false
+}
+
 // VolumeProvenance lets a restored cluster adopt a volume from a copy of one of its versions.
 type VolumeProvenance struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -335,7 +343,7 @@ const file_llmos_v1_volume_state_proto_rawDesc = "" +
 	"\vlimit_bytes\x18\x06 \x01(\x03R\n" +
 	"limitBytes\x12#\n" +
 	"\n" +
-	"created_ms\x18\a \x01(\x03B\x04\xc0\xf3\x18\vR\tcreatedMs\"\xb3\x03\n" +
+	"created_ms\x18\a \x01(\x03B\x04\xc0\xf3\x18\vR\tcreatedMs\"\xdf\x03\n" +
 	"\vVolumeState\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x15\n" +
@@ -357,7 +365,8 @@ const file_llmos_v1_volume_state_proto_rawDesc = "" +
 	"crashed_ms\x18\f \x01(\x03R\tcrashedMs\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\r \x01(\x03R\texpiresMs\x12!\n" +
-	"\fsave_request\x18\x0e \x01(\x04R\vsaveRequest\"{\n" +
+	"\fsave_request\x18\x0e \x01(\x04R\vsaveRequest\x12*\n" +
+	"\x11has_deleted_files\x18\x0f \x01(\bR\x0fhasDeletedFiles\"{\n" +
 	"\x10VolumeProvenance\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +

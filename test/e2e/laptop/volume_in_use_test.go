@@ -123,17 +123,20 @@ func TestTaskSavesItsVolumeAndUserReturnsToThatVersion(t *testing.T) {
 	l := startLaptop(t, 2)
 	l.runCLI("volume", "create", "db").checkOutput(0)
 	l.runCLI("volume", "create", "other").checkOutput(0)
-	const script = `echo draft >thesis; $0 volume save db; $0 volume save other || echo denied; rm thesis; echo done >log`
-	l.runCLI("run", "--follow", "--volume", "db", "--", "sh", "-ec", "cd $LLMOS_VOLUME_DB; "+script, l.LLMOS()).
-		checkOutput(0, "is stored as version 1", "does not mount the volume", "denied")
+	const script = `echo draft >thesis; head -c 12M /dev/urandom >table; "$LLMOS_PROGRAM" volume save db
+"$LLMOS_PROGRAM" volume save other || echo denied; rm thesis; head -c 12M /dev/urandom >table; echo done >log`
+	l.runInVolume(script, "--follow").checkOutput(0, "is stored as version 1", "does not mount the volume", "denied")
 	l.waitForVolume("db", pb.VolumeStatus_VOLUME_STATUS_IDLE)
 	l.runCLI("volume", "ls", "db").checkOutput(0, "history, expires in")
 	l.runCLI("volume", "pull", "db", "--version", "1", "earlier").checkOutput(0)
 	l.runProgram("", "cat", "earlier/thesis").checkOutput(0, "draft\n")
 	l.runCLI("volume", "recover", "db", "--version", "1", "--yes").checkOutput(0)
-	l.runInVolume("grep -r . .", "--follow").checkOutput(0, "thesis:draft", "!done")
+	l.runInVolume("grep -rs . thesis log || true", "--follow").checkOutput(0, "thesis:draft", "!done")
 	l.runCLI("volume", "pull", "db", "--version", "2", "later").checkOutput(0)
 	l.runProgram("", "cat", "later/log").checkOutput(0, "done\n")
+
+	l.runCLI("drain", l.Agents[0].Name).checkOutput(0)
+	l.runInVolume(`date >log; "$LLMOS_PROGRAM" volume save db`, "--follow").checkOutput(6, "stored on only one node", "drained")
 }
 
 func TestFilesOfCrashedHostDoNotReplaceCleanVersion(t *testing.T) {
@@ -149,6 +152,7 @@ func TestFilesOfCrashedHostDoNotReplaceCleanVersion(t *testing.T) {
 	l.Agents[0].KillHost()
 	l.Must(l.Agents[0].StartAfterReboot())
 	l.runCLI("wait", "second").checkOutput(0)
+	l.runCLI("logs", "second").checkOutput(0, "a crash of its host", "llmos volume pull db --version 1")
 	l.runCLI("volume", "pull", "db", "newest").checkOutput(0)
 	l.runCLI("volume", "ls", "db").checkOutput(0, "last clean version before a crash")
 	l.runCLI("volume", "pull", "db", "--version", "1", "clean").checkOutput(0)

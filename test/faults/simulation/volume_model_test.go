@@ -56,13 +56,14 @@ func (d *volumeDir) volumeID() string { return d.record.Definition.Id }
 
 // volumeStore is a directory that the node is offering, storing or has reported.
 type volumeStore struct {
-	dir     *volumeDir
-	step    volume.Step
-	orders  *pb.VolumeOrders
-	files   writes
-	doneAt  time.Duration
-	isOffer bool
-	sent    *pb.Checkpoint // nil until the files are stored
+	dir       *volumeDir
+	step      volume.Step
+	orders    *pb.VolumeOrders
+	files     writes
+	doneAt    time.Duration
+	isOffer   bool
+	hasFailed bool           // the offer follows a failed store
+	sent      *pb.Checkpoint // nil until the files are stored
 }
 
 func (m *volumeModel) bootID() string { return fmt.Sprint(m.n.id, "/", m.boots) }
@@ -89,10 +90,13 @@ func (m *volumeModel) hasProcesses(taskID string) bool {
 	return found && m.n.tasks[i].Phase != reconcile.Ended
 }
 
-func (m *volumeModel) remove(d *volumeDir) {
+// remove deletes a directory. A node that cannot store the files must rely on the copies of others.
+func (m *volumeModel) remove(d *volumeDir, cannotStore bool) {
 	m.n.c.volumes.checkDeletion(m.n, d)
 	m.dirs = slices.DeleteFunc(m.dirs, func(other *volumeDir) bool { return other == d })
-	m.n.c.volumes.checkLastCopy(m.n, d.volumeID(), d.files.label().digest())
+	if !cannotStore {
+		m.n.c.volumes.checkLastCopy(m.n, d.volumeID(), d.files.label().digest())
+	}
 }
 
 // openVolumes reports whether a starting task has all its directories. It can end the task.
@@ -187,7 +191,7 @@ func (m *volumeModel) reconcile(d *volumeDir) {
 	r := d.record
 	switch step := volume.NextStep(r, m.orders, m.hasProcesses(r.TaskID), d.isSetAside); step {
 	case volume.Delete:
-		m.remove(d)
+		m.remove(d, false)
 	case volume.Acknowledge:
 		r.Generation = m.orders.Generation
 		m.reconcile(d)
@@ -215,11 +219,16 @@ func (m *volumeModel) beginStore(d *volumeDir, step volume.Step) {
 	s := &volumeStore{dir: d, step: step, orders: m.orders, files: d.files, doneAt: c.Now() + Pick(c.World, 0, 0, time.Second, 10*time.Second)}
 	m.stores[d.volumeID()] = s
 	if step == volume.Release {
-		s.isOffer = true
-		s.sent = &pb.Checkpoint{ManifestSha256: make([]byte, len(anyDigest))}
-		copy(s.sent.ManifestSha256, d.record.Digest)
-		m.send(d.record.Offer(), s.sent)
+		m.offer(s, "")
 	}
+}
+
+func (m *volumeModel) offer(s *volumeStore, storeError string) {
+	s.isOffer = true
+	s.hasFailed = storeError != ""
+	s.sent = &pb.Checkpoint{ManifestSha256: make([]byte, len(anyDigest))}
+	copy(s.sent.ManifestSha256, s.dir.record.Digest)
+	m.send(s.dir.record.Offer(storeError), s.sent)
 }
 
 func (m *volumeModel) isDue(report *pb.VolumeReport, step volume.Step) bool {
@@ -259,9 +268,9 @@ func (m *volumeModel) continueStore(s *volumeStore) {
 	}
 	c.volumes.addToStore(m.n, s.files)
 	r.Sequence++
+	s.dir.onDisk = s.dir.files
 	if s.step != volume.Save {
 		m.noteCrash(s.dir)
-		s.dir.onDisk = s.files
 		r.IsRecorded = r.IsRecorded && bytes.Equal(r.Digest, digest)
 		r.Digest = digest
 		r.IsStored = true
@@ -284,9 +293,14 @@ func (m *volumeModel) endStore(s *volumeStore) {
 }
 
 func (m *volumeModel) failStore(s *volumeStore, reason string) {
+	r := s.dir.record
+	if s.step == volume.Release && r.IsRecorded {
+		m.offer(s, reason)
+		return
+	}
 	m.endStore(s)
-	if s.step != volume.Release {
-		m.send(s.dir.record.FailureReport(s.orders, s.step, reason), &pb.Checkpoint{Proof: s.dir.record.Proof})
+	if report := r.FailureReport(s.orders, s.step, reason); report != nil && s.step != volume.Release {
+		m.send(report, &pb.Checkpoint{Proof: r.Proof})
 	}
 }
 
@@ -300,6 +314,7 @@ func (m *volumeModel) acknowledge(report *pb.CheckpointReport, unknown []*pb.Che
 		return keyOf(k) == keyOf(s.sent) && bytes.Equal(k.ManifestSha256, s.sent.ManifestSha256)
 	})
 	switch r := s.dir.record; {
+	case isRejected && s.hasFailed:
 	case isRejected && s.isOffer:
 		s.isOffer = false
 		s.sent = nil
@@ -308,7 +323,7 @@ func (m *volumeModel) acknowledge(report *pb.CheckpointReport, unknown []*pb.Che
 		m.failStore(s, "the servers did not accept the files")
 		return
 	case s.step == volume.Release:
-		m.remove(s.dir)
+		m.remove(s.dir, s.hasFailed)
 	case s.step == volume.Save:
 		m.n.c.Logf("volume-saved %s on %s", s.files.label(), m.n.id)
 		r.IsUnclean = false

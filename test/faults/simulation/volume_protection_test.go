@@ -112,11 +112,5 @@ func (p *volumePromises) checkLastCopy(n *node, volumeID string, digest []byte) 
 	if h == nil || h.protected != string(digest) || p.hasCopy(volumeID, digest) {
 		return
 	}
-	for _, version := range p.versions(volumeID) {
-		others := slices.DeleteFunc(slices.Clone(version.NodeIds), func(id string) bool { return id == n.id })
-		if bytes.Equal(version.ManifestSha256, digest) && len(others) >= state.DefaultReplicaCount {
-			return // faults have destroyed two copies that nobody has read since
-		}
-	}
 	p.c.Failf("%s deletes the last copy of %s, the newest clean state that has had its copies", n.id, p.c.labels[string(digest)])
 }

@@ -158,6 +158,9 @@ func describeVersionRole(a *clibase.App, view *pb.VolumeView, version *pb.Artifa
 	default:
 		role = "history"
 	}
+	if s != nil && !s.HadCopies && s.ExpiresMs == 0 {
+		role += "; waiting for a second copy"
+	}
 	if s.GetUnclean() {
 		role += "; unclean, because the host crashed"
 	}

@@ -23,7 +23,9 @@ func volumeSaveCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "save NAME", Short: "Store a version of a volume now", Args: clibase.RequireArgCount(1, 1, "one volume"),
 		Long: `Store the files that a volume has now, and wait until they are on two nodes. The task that uses the volume
-keeps running. A task can run this command for its own volumes.`,
+keeps running. The command fails if no second node takes the copy.
+
+A task can save its own volumes with: "$LLMOS_PROGRAM" volume save NAME`,
 		Example: "  llmos volume save mlflow\n  llmos volume save mlflow --every 1m",
 	}
 	f.addFlags(cmd, volumeQueueUsage)
@@ -35,7 +37,7 @@ keeps running. A task can run this command for its own volumes.`,
 			if req.IntervalMs, err = jobspec.ParseDuration(*every); err != nil {
 				return err
 			}
-			if req.IntervalMs == 0 {
+			if req.IntervalMs < time.Second.Milliseconds() {
 				return clibase.InvalidInputf("invalid --every %s: must be at least 1s", *every).Hint("use a time such as 5m")
 			}
 		}
