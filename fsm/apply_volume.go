@@ -190,7 +190,8 @@ func (a *applier) requestVolumeSave(v *pb.Volume, save *pb.VolumeSave) *pb.Fault
 	next := state.CopyVolume(v)
 	if interval := save.GetIntervalMs(); interval != 0 {
 		if interval < minSaveIntervalMS || interval > maxTimeMS {
-			return withHint(invalidFieldError("interval_ms", "invalid interval of %d ms: must be at least 1s", interval), "use a time such as 5m")
+			return withHint(invalidFieldError("interval_ms", "invalid interval of %d ms: must be at least 1s", interval),
+				"use a time such as 5m")
 		}
 		next.SaveIntervalMs = interval
 	}

@@ -63,8 +63,9 @@ func openAgentStream(t *testing.T, s *Server, creds *transport.Credentials) grpc
 }
 
 func helloMessage(cluster, node string) *pb.AgentMessage {
-	return &pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: &pb.Hello{ClusterId: cluster, Protocol: compat.ProtocolVersion, Node: &pb.Node{
-		Id: node, Name: node, Addr: "127.0.0.1:1", CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20010}}}}
+	return &pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: &pb.Hello{ClusterId: cluster,
+		Protocol: compat.ProtocolVersion, Node: &pb.Node{
+			Id: node, Name: node, Addr: "127.0.0.1:1", CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20010}}}}
 }
 
 func TestAgentSessionOpensAndClosesAsProtocolRequires(t *testing.T) {

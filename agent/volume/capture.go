@@ -192,7 +192,8 @@ func (c *capture) pass(ctx context.Context, mode passMode) (result passResult, e
 }
 
 // copyPiece copies p into the scratch directory. With keepsStamp, later passes can rely on the piece's stamp.
-func (c *capture) copyPiece(ctx context.Context, root *os.Root, p *dirarchive.Piece, mode passMode, keepsStamp bool) (capturedPiece, error) {
+func (c *capture) copyPiece(ctx context.Context, root *os.Root, p *dirarchive.Piece, mode passMode,
+	keepsStamp bool) (capturedPiece, error) {
 	piece := capturedPiece{paths: p.Paths()}
 	files := dirarchive.Files{Root: root}
 	if keepsStamp && c.hasReliableTimes {

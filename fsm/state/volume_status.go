@@ -156,7 +156,8 @@ func ExplainFailedSave(v *pb.Volume) *pb.Explanation {
 		return nil
 	}
 	return &pb.Explanation{
-		Reason: fmt.Sprintf("volume %s has changes that cannot be stored while job %s runs: %s", v.Definition.Name, v.Writer.JobId, v.SaveError),
+		Reason: fmt.Sprintf("volume %s has changes that cannot be stored while job %s runs: %s",
+			v.Definition.Name, v.Writer.JobId, v.SaveError),
 		Remedy: "llmos keeps the last version and keeps trying; to try now, run: llmos volume save " + v.Definition.Name,
 	}
 }

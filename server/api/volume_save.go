@@ -51,7 +51,8 @@ func findTaskVolume(st *state.State, taskID string, req *pb.SaveVolumeRequest) (
 			return v, nil
 		}
 	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s does not mount the volume %s", job.GetId(), fault.Quoted(req.GetName())).
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s does not mount the volume %s",
+		job.GetId(), fault.Quoted(req.GetName())).
 		Hint("a task can save only its own volumes").At("name", 0)
 }
 

@@ -61,7 +61,8 @@ func waitForAgents(u *pb.Upgrade, agents Agents) {
 	}
 	if len(unreachable) > 0 {
 		causes = append(causes, fmt.Sprintf("%s %s unreachable and not upgraded (an unreachable node blocks the upgrade for %.0f minutes)",
-			humanize.TruncatedList(unreachable, maxBlockingNodesListed), humanize.IsOrAre(len(unreachable)), unreachableAgentWait.Minutes()))
+			humanize.TruncatedList(unreachable, maxBlockingNodesListed), humanize.IsOrAre(len(unreachable)),
+			unreachableAgentWait.Minutes()))
 	}
 	names := slices.Concat(connected, unreachable)
 	u.WaitsFor = strings.Join(causes, "; ")

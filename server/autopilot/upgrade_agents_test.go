@@ -36,7 +36,8 @@ func TestUpgradeWaitsForAgents(t *testing.T) {
 		{"rebooting after its upgrade", 0, "0.11.0+1.gabc", silent, time.Minute, ""},
 		{"down for long", 0, "0.10.0", lost, 10 * time.Minute, ""},
 	} {
-		node := &pb.Node{Id: "n-1", Name: "gpu-1", Version: c.version, State: c.state, StateSinceMs: (time.Hour - c.stateAge).Milliseconds()}
+		node := &pb.Node{Id: "n-1", Name: "gpu-1", Version: c.version, State: c.state,
+			StateSinceMs: (time.Hour - c.stateAge).Milliseconds()}
 		releases := map[string]uint32{}
 		if c.release > 0 {
 			releases[node.Id] = c.release

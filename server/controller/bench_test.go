@@ -15,7 +15,8 @@ func newControllerWithNodes(b *testing.B, nodes int) *testController {
 	r := newTestController(b)
 	for i := range nodes {
 		id := fmt.Sprintf("n-%05d", i)
-		r.loop.Step(controller.SessionOpened{NodeID: id, Session: 1, Hello: &pb.Hello{Node: makeNode(id, 64, 8), Protocol: compat.ProtocolVersion}}, r.now)
+		r.loop.Step(controller.SessionOpened{NodeID: id, Session: 1,
+			Hello: &pb.Hello{Node: makeNode(id, 64, 8), Protocol: compat.ProtocolVersion}}, r.now)
 	}
 	commitUntilIdle(r)
 	return r

@@ -180,7 +180,8 @@ func TestReinstalledHostHasSeparateSeries(t *testing.T) {
 }
 
 func TestVolumeWithOneCopyIsUnprotected(t *testing.T) {
-	content := &pb.ArtifactVersion{ManifestSha256: make([]byte, 32), ContentName: taskconventions.VolumeContentName, NodeIds: []string{"n-1"}}
+	content := &pb.ArtifactVersion{ManifestSha256: make([]byte, 32), ContentName: taskconventions.VolumeContentName,
+		NodeIds: []string{"n-1"}}
 	volume := &pb.NewVolume{Definition: &pb.VolumeDefinition{Name: "db", Queue: "default", LimitBytes: 1 << 30}, Content: content}
 	create := &pb.Command{Op: &pb.Command_ChangeVolume{ChangeVolume: &pb.ChangeVolume{Change: &pb.ChangeVolume_Create{Create: volume}}}}
 	st := newClusterState(t, create)
@@ -190,7 +191,8 @@ func TestVolumeWithOneCopyIsUnprotected(t *testing.T) {
 	if !strings.Contains(got, "llmos_volume_unprotected"+labels+"1\n") || !strings.Contains(got, "llmos_volume_stored_age_seconds"+labels) {
 		t.Errorf("the metrics do not show the volume as unprotected:\n%s", got)
 	}
-	hold := &pb.HoldArtifact{NodeId: "n-2", Artifact: taskconventions.VolumeArtifact(id), Version: 1, ManifestSha256: content.ManifestSha256}
+	hold := &pb.HoldArtifact{NodeId: "n-2", Artifact: taskconventions.VolumeArtifact(id), Version: 1,
+		ManifestSha256: content.ManifestSha256}
 	st = newClusterState(t, create, &pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}})
 	if got := scrapeMetrics(&fakeSource{st: st, isLeader: true}); strings.Contains(got, "llmos_volume_") {
 		t.Errorf("an idle volume with two copies has a series:\n%s", got)

@@ -162,7 +162,8 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
 			Remedy: "restore these nodes or add nodes; to undo a drain, run: llmos drain NODE --undo"}.withHookFailure(hookDrained)
 	case len(outdated) > 0:
-		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away, Remedy: humanize.UpgradeAgentsHint}
+		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
+			Remedy: humanize.UpgradeAgentsHint}
 	case len(unfit) > 0:
 		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
 			Remedy: "find the problem with llmos nodes, fix it, and then run: llmos repair NODE"}

@@ -68,7 +68,8 @@ func newSimulation(ctx context.Context, o Options, p Policy) (*simulation, error
 		}
 		a := newSimulatedAgent(w, i, &o.Nodes[i])
 		w.agents[a.node.Id], w.agentsInOrder = a, append(w.agentsInOrder, a)
-		w.controller.Step(controller.SessionOpened{NodeID: a.node.Id, Session: 1, Hello: &pb.Hello{Node: a.node, Protocol: compat.ProtocolVersion, ClusterId: clusterID}}, 0)
+		w.controller.Step(controller.SessionOpened{NodeID: a.node.Id, Session: 1,
+			Hello: &pb.Hello{Node: a.node, Protocol: compat.ProtocolVersion, ClusterId: clusterID}}, 0)
 	}
 	if err := w.runUntilIdle(ctx); err != nil {
 		return nil, err

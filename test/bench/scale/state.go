@@ -170,7 +170,8 @@ func (m *stateMachine) measureLeader(f *stateResult) error {
 	before, began := liveHeapBytes(), time.Now()
 	c := controller.New(controller.Config{LeaderID: "s-1"}, m.State(), 0)
 	node := &pb.Node{Id: "n-000000000001", Name: "n", CpuMilli: 8000, MemoryBytes: 1 << 34, PortMin: 20000, PortMax: 30000}
-	c.Step(controller.SessionOpened{NodeID: node.Id, Session: 1, Hello: &pb.Hello{Node: node, Protocol: compat.ProtocolVersion, ClusterId: "c-000000000001"}}, 0)
+	c.Step(controller.SessionOpened{NodeID: node.Id, Session: 1,
+		Hello: &pb.Hello{Node: node, Protocol: compat.ProtocolVersion, ClusterId: "c-000000000001"}}, 0)
 	now := time.Duration(0)
 	round := func() {
 		for _, effect := range c.Ready() {

@@ -216,7 +216,8 @@ func (m *volumeModel) reconcile(d *volumeDir) {
 
 func (m *volumeModel) beginStore(d *volumeDir, step volume.Step) {
 	c := m.n.c
-	s := &volumeStore{dir: d, step: step, orders: m.orders, files: d.files, doneAt: c.Now() + Pick(c.World, 0, 0, time.Second, 10*time.Second)}
+	s := &volumeStore{dir: d, step: step, orders: m.orders, files: d.files,
+		doneAt: c.Now() + Pick(c.World, 0, 0, time.Second, 10*time.Second)}
 	m.stores[d.volumeID()] = s
 	if step == volume.Release {
 		m.offer(s, "")

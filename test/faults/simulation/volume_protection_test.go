@@ -77,7 +77,8 @@ func (p *volumePromises) checkRepair(v *pb.Volume) {
 		return
 	}
 	isIntact := func(d *volumeDir) bool {
-		return d.record.Lease == v.Lease && d.volumeID() == v.Definition.Id && bytes.Equal(d.files.label().digest(), current.GetManifestSha256())
+		return d.record.Lease == v.Lease && d.volumeID() == v.Definition.Id &&
+			bytes.Equal(d.files.label().digest(), current.GetManifestSha256())
 	}
 	if slices.ContainsFunc(p.c.nodeByID(v.NodeId).volumes.dirs, isIntact) {
 		p.c.Failf("volume %s needs a recovery, although its directory on %s is intact", v.Definition.Name, v.NodeId)
