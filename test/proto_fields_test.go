@@ -32,6 +32,7 @@ func TestProtoFieldsThatAreReadAreAlsoSet(t *testing.T) {
 
 // partialCopies lists the functions that deliberately copy only some fields of a message.
 var partialCopies = map[string]string{
+	"AdoptableVolumeState":  "a copy carries only the fields that place its version, and not those that change with the history",
 	"Continue":              "a continued run inherits only the closed rounds, and neither the job nor the sites",
 	"SpareSpec":             "a spare inherits only the fields that describe how the gang runs",
 	"StoredParts":           "a store keeps only the fields that are needed to resume",
