@@ -22,7 +22,7 @@ const (
 	// The reserve takes 1/reserveDiskDivisor of the disk, within these bounds.
 	reserveDiskDivisor = 50
 	minReserveParts    = 8
-	maxReserveParts    = 64
+	maxReserveParts    = 16
 	// The reserve grows only while the disk has space for this many starts, so it never takes a released part back.
 	refillHeadroomStarts = 4
 )
@@ -41,7 +41,7 @@ func (m *Monitor) PrepareDiskFor(a *pb.Assignment) (isDiskFull bool) {
 	}
 	m.reserve.releaseForStart()
 	if err := os.Mkdir(m.reserve.dir, 0o700); err == nil {
-		m.reserve.refill(minReserveParts) // the task could fill the disk before the next poll
+		m.reserve.refill() // the task could fill the disk before the next poll
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -54,16 +54,15 @@ func hasSpaceForStarts(d device.DiskStats, starts int64) bool {
 	return hasInodes && d.FreeBytes >= starts*reservePartBytes
 }
 
-// refill adds missing parts until there are limit parts, as far as the disk has space. The next call repeats a
-// failed write.
-func (r *diskReserve) refill(limit int64) {
+// refill adds the missing parts, as far as the disk has space. The next call repeats a failed write.
+func (r *diskReserve) refill() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	parts, err := os.ReadDir(r.dir)
 	if err != nil {
 		return
 	}
-	want := min(reservePartsFor(device.StatDisk(r.dir)), limit)
+	want := reservePartsFor(device.StatDisk(r.dir))
 	for i := len(parts); i < int(want) && hasSpaceForStarts(device.StatDisk(r.dir), refillHeadroomStarts); i++ {
 		if err := writeReservePart(r.partPath(i)); err != nil {
 			_ = os.RemoveAll(r.partPath(i))

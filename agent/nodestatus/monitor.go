@@ -133,7 +133,7 @@ func (m *Monitor) Run(ctx context.Context) {
 			return
 		case <-errorTicker.C:
 			m.updateDiskStatus(device.StatDisk(m.Dir.Path()))
-			m.reserve.refill(maxReserveParts)
+			m.reserve.refill()
 			m.PollDeviceErrors(ctx, errorPollTimeout)
 		case now := <-sampleTicker.C:
 			m.OnSample(m.buildNodeSample(now))

@@ -44,16 +44,9 @@ type rollingUpgrade struct {
 // by one in random order, and kills leaders along the way. Training jobs, a service, short jobs and
 // a task with a volume run throughout.
 func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
-	if os.Getenv(upgradeEnv) == "" {
-		t.Skip("make e2e-upgrade builds the released binary and runs this test")
-	}
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
+	old, bin := binariesOfBase(t, isPreviousRelease)
 	base := baseRelease(t)
 	t.Logf("upgrading from %s, state version %d", base.Commit, base.StateVersion)
-	old := buildRelease(t.Context(), t, base)
 	// Disable Raft snapshots, so that the released and the current binary can both replay the
 	// complete log at the end.
 	c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",

@@ -1,11 +1,9 @@
 package upgrade
 
 import (
-	"os"
 	"strings"
 	"testing"
 
-	"llmos/fsm/stateversion"
 	"llmos/test/harness/fixture"
 	"llmos/test/harness/rig"
 )
@@ -13,18 +11,8 @@ import (
 // TestSlurmCommandsFilterListsOfReleasedServer runs the current commands against a released server.
 // Servers before state version 10 ignore the filters in the requests.
 func TestSlurmCommandsFilterListsOfReleasedServer(t *testing.T) {
-	if os.Getenv(upgradeEnv) == "" {
-		t.Skip("make e2e-upgrade builds the released binary and runs this test")
-	}
-	base := baseRelease(t)
-	if base.StateVersion < stateversion.JobControl {
-		t.Skip("the release runs no Slurm jobs")
-	}
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := fixture.Start(t, rig.Config{Bin: buildRelease(t.Context(), t, base), Servers: 1, Agents: 2, Devices: "none"})
+	old, bin := binariesOfBase(t, isPreviousRelease)
+	c := fixture.Start(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none"})
 	c.Bin = bin
 	for _, name := range []string{"kept", "cancelled"} {
 		c.MustRun("sbatch", "--hold", "--job-name", name, "--wrap", "true")

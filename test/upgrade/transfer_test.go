@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	"llmos/proto/compat"
 	"llmos/test/harness/fixture"
 	"llmos/test/harness/rig"
 )
@@ -15,15 +14,8 @@ import (
 // released agent and a current agent. The tickets come from a released server, and then from a
 // current server that has rotated the content key.
 func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
-	if os.Getenv(upgradeEnv) == "" {
-		t.Skip("make e2e-upgrade builds the released binary and runs this test")
-	}
-	bin, err := rig.BinDir()
-	if err != nil {
-		t.Fatal(err)
-	}
+	old, bin := binariesOfBase(t, isPreviousRelease)
 	base := baseRelease(t)
-	old := buildRelease(t.Context(), t, base)
 	for _, mode := range []string{"aes", "none"} {
 		t.Run(mode, func(t *testing.T) {
 			c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none", Timing: "fast",
@@ -35,9 +27,6 @@ func TestReleasedAndCurrentAgentsExchangeData(t *testing.T) {
 			r.checkArtifactTransfersBetweenAgents("old-to-new", released, current)
 			r.checkArtifactTransfersBetweenAgents("new-to-old", current, released)
 
-			if base.StateVersion < compat.PreviousRelease {
-				return // a current server would raise the state version, and the released agent would get no work
-			}
 			r.restartWithBinary(c.Servers[0], r.current)
 			c.MustRun("keys", "rotate", "content")
 			r.checkArtifactTransfersBetweenAgents("rotated-old-to-new", released, current)

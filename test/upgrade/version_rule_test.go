@@ -22,7 +22,7 @@ import (
 // TestUpgradeWaitsForReleasedAgentsAndServesReleasedClients upgrades a cluster with one server. The CLI and
 // the gateway stay at the previous release throughout.
 func TestUpgradeWaitsForReleasedAgentsAndServesReleasedClients(t *testing.T) {
-	old, bin := binariesOfBase(t, func(base release) bool { return base.StateVersion == compat.PreviousRelease })
+	old, bin := binariesOfBase(t, isPreviousRelease)
 	c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none", Timing: "fast",
 		CopyBinaries: true, NoSharedDir: true}, upgradeTimeout)
 	r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
@@ -102,6 +102,9 @@ func TestClientAndGatewayBeforeThePreviousReleaseAreRejected(t *testing.T) {
 		return nil
 	})
 }
+
+// isPreviousRelease reports whether the processes of base can share a cluster with the current ones.
+func isPreviousRelease(base release) bool { return base.StateVersion == compat.PreviousRelease }
 
 // binariesOfBase returns the directories of the base release's binaries and of the current binaries. It skips
 // the test unless the test applies to the base release.
