@@ -29,14 +29,14 @@ func waitUntilInStore(t *testing.T, c *testCluster, volume string) {
 				Volume   struct{ Writer any }
 				Versions []struct {
 					Store struct {
-						StoredMS any `json:"stored_ms"`
+						StoredMS int64 `json:"stored_ms,string"` // 0 during the upload
 					}
 				}
 			}
 		}
 		c.Must(json.Unmarshal([]byte(mustRun(t, c, "volume", "ls", volume, "-o", "json")), &list))
 		v := list.Volumes[0]
-		return v.Volume.Writer == nil && len(v.Versions) > 0 && v.Versions[0].Store.StoredMS != nil
+		return v.Volume.Writer == nil && len(v.Versions) > 0 && v.Versions[0].Store.StoredMS > 0
 	})
 }
 
