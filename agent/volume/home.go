@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -79,6 +81,9 @@ func (m *Manager) PrepareHome(ctx context.Context, a *pb.Assignment, spec *exec.
 
 // writeWorkspaceSpec keeps the settings of a workspace with its files, for a cluster whose backup lacks them.
 func writeWorkspaceSpec(root string, spec *pb.JobSpec) error {
+	// Only the first job has the labels of its commit. Without them, reopening a workspace changes no file.
+	spec = proto.CloneOf(spec)
+	maps.DeleteFunc(spec.Labels, func(key, _ string) bool { return strings.HasPrefix(key, "git-") })
 	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(spec)
 	if err != nil {
 		return err

@@ -94,6 +94,7 @@ func TestVersionsOfBusyVolumeAreIntact(t *testing.T) {
 		l.runProgram("", "sh", "-ec", check, databaseChecker).checkOutput(0, "ok 0 True\n")
 		l.Must(os.RemoveAll(filepath.Join(l.dir, "pulled")))
 		checked++
+		t.Logf("version %d is intact (%d of %d)", view.Volume.Version, checked, versions)
 	}
 
 	view = l.getVolume("db")
