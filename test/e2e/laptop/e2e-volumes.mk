@@ -1,5 +1,5 @@
 # Purpose: check 100 versions of a volume in which SQLite and git commit without pause, and then lose the node
-# Minutes: 4
+# Minutes: 7
 # When: after changes to how nodes store a volume that a task is using
 
 run: programs
