@@ -116,6 +116,9 @@ type DroppedEntry struct {
 	Files    map[string]trackedFile
 }
 
+// IsRestored reports whether the entry came from the resume checkpoint, and the task has not written it.
+func (e DroppedEntry) IsRestored() bool { return e.First == 0 }
+
 // pendingState is what earlier scans saw of an entry with unstored changes.
 type pendingState struct {
 	began    int64  // time of the first write that a scan saw
@@ -275,6 +278,11 @@ func (t *TreeTracker) commitEntry(it *treeItem, files map[string]trackedFile) {
 	}
 	state := t.pendingFor(it.Path)
 	*state = pendingState{head: state.head, size: state.size, appends: state.appends}
+}
+
+// HasOwnSave reports whether the stored tree has training state that the task wrote.
+func (t *TreeTracker) HasOwnSave() bool {
+	return slices.ContainsFunc(t.Index.Entries, func(e savetree.Entry) bool { return bindsRanks(&e) })
 }
 
 // Forget removes a dropped entry that the caller has deleted from the directory.
