@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -137,12 +138,8 @@ func (r *testCluster) startNodeInDir(id, dir string, change ...func(*swarm.Confi
 	l := port.Listener(transport.ProtoBulk)
 	go func() { served <- port.Serve() }()
 	go func() { served <- n.Serve(ctx, l) }()
-	stopped := false
-	n.stop = func() {
-		if stopped {
-			return
-		}
-		stopped = true
+	// A test can stop the node from another goroutine. The cleanup then waits for that call.
+	n.stop = sync.OnceFunc(func() {
 		cancel()
 		_ = port.Close()
 		for range 2 {
@@ -150,7 +147,7 @@ func (r *testCluster) startNodeInDir(id, dir string, change ...func(*swarm.Confi
 				r.Errorf("serving node %s failed: %v", id, err)
 			}
 		}
-	}
+	})
 	r.Cleanup(n.stop)
 	return n
 }
