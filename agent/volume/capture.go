@@ -28,9 +28,13 @@ const (
 	settleTime = time.Second
 	// maxRunningPasses limits the passes that try to shorten or avoid a pause.
 	maxRunningPasses = 3
+	// maxPauseAttempts limits the pauses for one version. A pause fails while a process waits for a busy disk.
+	maxPauseAttempts = 5
 	// shortCopyTime is a time for copying that is not worth another pass.
 	shortCopyTime = 50 * time.Millisecond
 )
+
+var errTooSlow = fmt.Errorf("the files that keep changing take longer to copy than the longest pause of %s", exec.MaxPause)
 
 // pauseFunc calls do while the task that uses the directory is paused; see exec.WhilePaused.
 type pauseFunc func(ctx context.Context, do func(context.Context) error) error
@@ -101,41 +105,50 @@ func (c *capture) copyIdle(ctx context.Context) error {
 
 // copyInUse copies while the task runs. It pauses the task for a last pass only if the files keep changing.
 func (c *capture) copyInUse(ctx context.Context, pause pauseFunc) error {
-	var last passResult
-	for range maxRunningPasses {
-		var err error
-		if last, err = c.pass(ctx, runningPass); err != nil || last.isUnchanged {
+	var pauseErr error
+	for attempts := 0; ; attempts++ {
+		last, err := c.copyWhileRunning(ctx)
+		if err != nil || last.isUnchanged {
 			return err
 		}
-		if last.isBusy && last.copyTime < shortCopyTime {
+		if attempts == maxPauseAttempts || errors.Is(pauseErr, errTooSlow) {
+			return pauseErr
+		}
+		pauseErr = c.copyWhilePaused(ctx, pause, last.copyTime)
+		if pauseErr == nil || errors.Is(pauseErr, chunk.ErrNoSpace) {
+			return pauseErr
+		}
+		// The task may stop writing, or return from the system call that has prevented the pause.
+		if err := ctxtime.Sleep(ctx, settleTime); err != nil {
+			return err
+		}
+	}
+}
+
+// copyWhileRunning runs passes while they can shorten or avoid a pause, and returns the result of the last.
+func (c *capture) copyWhileRunning(ctx context.Context) (last passResult, err error) {
+	for range maxRunningPasses {
+		last, err = c.pass(ctx, runningPass)
+		if err != nil || last.isUnchanged || last.isBusy && last.copyTime < shortCopyTime {
 			break
 		}
 	}
-	errTooSlow := fmt.Errorf("the files that keep changing take longer to copy than the longest pause of %s", exec.MaxPause)
-	pauseErr := errTooSlow
-	if last.copyTime < exec.MaxPause {
-		pauseErr = pause(ctx, func(ctx context.Context) error {
-			_, err := c.pass(ctx, pausedPass)
-			return err
-		})
+	return last, err
+}
+
+// copyWhilePaused runs the last pass, unless its expected time exceeds the longest pause.
+func (c *capture) copyWhilePaused(ctx context.Context, pause pauseFunc, expected time.Duration) error {
+	if expected >= exec.MaxPause {
+		return errTooSlow
 	}
-	if pauseErr == nil || errors.Is(pauseErr, chunk.ErrNoSpace) {
-		return pauseErr
-	}
-	if errors.Is(pauseErr, context.DeadlineExceeded) {
-		pauseErr = errTooSlow
-	}
-	// The task may have stopped writing.
-	if err := ctxtime.Sleep(ctx, settleTime); err != nil {
+	err := pause(ctx, func(ctx context.Context) error {
+		_, err := c.pass(ctx, pausedPass)
 		return err
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		return errTooSlow
 	}
-	if _, err := c.pass(ctx, runningPass); err != nil {
-		return err
-	}
-	if result, err := c.pass(ctx, runningPass); err != nil || result.isUnchanged {
-		return err
-	}
-	return pauseErr
+	return err
 }
 
 type passResult struct {

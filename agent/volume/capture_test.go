@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -79,8 +80,6 @@ func (v *testVolume) save(pause pauseFunc) (*storedFiles, map[string]string) {
 }
 
 var errNoPause = errors.New("no pause")
-
-func rejectPause(context.Context, func(context.Context) error) error { return errNoPause }
 
 func (v *testVolume) forbidPause(context.Context, func(context.Context) error) error {
 	v.t.Error("the task was paused, although its files do not change")
@@ -199,11 +198,34 @@ func TestVersionOfBusyVolumeIsFromOneInstant(t *testing.T) {
 	}
 }
 
-func TestBusyVolumeWithoutPauseGetsNoVersion(t *testing.T) {
-	v := newTestVolume(t)
-	v.startWriter([]string{"file"})
-	if _, err := v.storeInUse(t.Context(), v.store, rejectPause); !errors.Is(err, errNoPause) {
-		t.Errorf("storeInUse() returned %v, want %v", err, errNoPause)
+func TestFailedPauseIsTriedAgain(t *testing.T) {
+	for _, test := range []struct {
+		name     string
+		failures []error // of the first pauses
+		pauses   int
+		want     error
+	}{
+		{"busy disk", []error{errNoPause, errNoPause}, 3, nil},
+		{"no pause", slices.Repeat([]error{errNoPause}, 6), 5, errNoPause},
+		{"too short", []error{context.DeadlineExceeded}, 1, errTooSlow},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			v := newTestVolume(t)
+			v.write("file", "text")
+			v.must(os.Mkdir(filepath.Join(v.path, captureDir), 0o700))
+			c := newCapture(v.directory, v.store, stamps{})
+			c.hasReliableTimes = false // the volume then never counts as quiet
+			pauses := 0
+			err := c.copyInUse(t.Context(), func(ctx context.Context, do func(context.Context) error) error {
+				if pauses++; pauses <= len(test.failures) {
+					return test.failures[pauses-1]
+				}
+				return do(ctx)
+			})
+			if !errors.Is(err, test.want) || pauses != test.pauses {
+				t.Errorf("copyInUse() returned %v after %d pauses, want %v after %d", err, pauses, test.want, test.pauses)
+			}
+		})
 	}
 }
 

@@ -75,8 +75,7 @@ func TestVersionsOfBusyVolumeAreIntact(t *testing.T) {
 	l.runCLI("run", "job.yaml").checkOutput(0)
 	l.WaitForLog("writer", "database ready")
 	l.WaitForLog("writer", "repository ready")
-	// A pause fails while a writer waits for a busy disk, and the node then tries again.
-	wait.For(t, "a version of both programs", func() bool { return l.runCLI("volume", "save", "db").code == 0 })
+	l.runCLI("volume", "save", "db").checkOutput(0)
 
 	view := l.getVolume("db")
 	for checked := 0; checked < versions; {
