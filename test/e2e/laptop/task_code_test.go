@@ -54,16 +54,19 @@ func TestTaskAPIWarnsAboutChangedCode(t *testing.T) {
 		t.Skip("curl is not installed")
 	}
 	l := startLaptop(t, 1)
-	l.writeProjectFiles("job.yaml", "{name: step, command: cat rate}", "rate", "first", "old", "x")
+	l.writeProjectFiles("rate", "first", "old", "x")
 	l.runCLI("run", "--name", "box", "--may", "submit", "--save", "out=results", "--", "sleep", "600").checkOutput(0)
 	wait.For(t, "the job to start", func() bool { return l.inShell("true").code == 0 })
-	const submit = `; curl -sS --unix-socket "$LLMOS_API" http://llmos/v1/jobs --data-binary @job.yaml`
+	// Each job has its own name, because the previous job can still be running.
+	submit := func(name string) string {
+		return `; curl -sS --unix-socket "$LLMOS_API" http://llmos/v1/jobs --data-binary '{name: ` + name + `, command: cat rate}'`
+	}
 	const warning = `\" has changed, but a job that inherits this task's code gets the files as they were when the task started; ` +
 		"to submit the current files, run: $LLMOS_PROGRAM run FILE"
-	l.inShell("mkdir -p out .cache; touch out/model .cache/x .bash_history"+submit).checkOutput(0, "job_id", "!changed")
-	l.inShell("mkdir new; touch new/file"+submit).checkOutput(0, "new/file"+warning)
-	l.inShell("rm old"+submit).checkOutput(0, "old"+warning)
-	l.inShell("echo later > rate"+submit).checkOutput(0, "rate"+warning)
+	l.inShell("mkdir -p out .cache; touch out/model .cache/x .bash_history"+submit("same")).checkOutput(0, "job_id", "!changed")
+	l.inShell("mkdir new; touch new/file"+submit("added")).checkOutput(0, "new/file"+warning)
+	l.inShell("rm old"+submit("removed")).checkOutput(0, "old"+warning)
+	l.inShell("echo later > rate"+submit("edited")).checkOutput(0, "rate"+warning)
 }
 
 func TestJobGetsTheDependenciesOfItsSubmittingTask(t *testing.T) {
