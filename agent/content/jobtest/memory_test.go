@@ -36,6 +36,7 @@ func TestLateRankKeepsRestoredFilesInMemory(t *testing.T) {
 	j, late := startJobWithLateRank(t)
 	late.files.appendLine("rank-1.log")
 	late.restartAgent(t)
+	j.clock.now = j.clock.now.Add(24 * time.Hour)
 	j.scan()
 	j.checkFiles(late.dirs().ResumeDir(), shardsOf(2, 1))
 	j.wantFiles(1, shardsOf(2, 1))
@@ -46,12 +47,4 @@ func TestRankFreesRestoredFilesAfterItsSave(t *testing.T) {
 	j.save(2, 1)
 	j.checkFiles(late.dirs().ResumeDir())
 	j.checkFiles(late.files.dir, map[string]string{shardName(2, 1): shardContent(2, 1)})
-}
-
-func TestRankThatNeverSavesFreesRestoredFiles(t *testing.T) {
-	j, late := startJobWithLateRank(t)
-	j.clock.now = j.clock.now.Add(30 * time.Minute)
-	j.scan()
-	j.checkFiles(late.dirs().ResumeDir())
-	j.checkFiles(late.files.dir)
 }

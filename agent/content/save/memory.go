@@ -34,9 +34,6 @@ const memoryPathPrefix = homePathPrefix + "../"
 const (
 	// A full tmpfs this shortly before a failure counts as its cause.
 	tmpfsFullBlameWindow = time.Minute
-	// maxLoadTime is how long a task that does not save may take to read its resume checkpoint. It is
-	// the longest time for which PyTorch waits for a rank by default.
-	maxLoadTime = 30 * time.Minute
 	// Checkpoints count as the cause of an OOM kill if they use over 1/10 of the memory limit.
 	oomBlameDivisor   = 10
 	maxUsageScanFiles = 10_000 // file limit when summing checkpoint sizes after an OOM kill
@@ -53,9 +50,8 @@ type memorySaveState struct {
 	linked      map[string]sharedEntry
 	lastFullMS  atomic.Int64 // Unix time in milliseconds at which the tmpfs was last seen full
 
-	resumed      checkpoint.Key // key of the resume checkpoint
-	resumePaths  []string       // paths of the resume checkpoint that have not been removed yet
-	loadDeadline time.Time      // the end of maxLoadTime; a restart of the agent extends it
+	resumed     checkpoint.Key // key of the resume checkpoint
+	resumePaths []string       // paths of the resume checkpoint that have not been removed yet
 }
 
 // sharedEntry is a stored entry of the task's tmpfs checkpoint directory.
@@ -69,7 +65,6 @@ type sharedEntry struct {
 // initMemoryState configures the saver for the task's tmpfs directory, if it has one.
 func (sv *Saver) initMemoryState(a *pb.Assignment) {
 	sv.memoryDir, sv.memoryLimit, sv.linked = sv.task.MemoryDir(), a.GetAllocation().GetMemoryBytes(), map[string]sharedEntry{}
-	sv.loadDeadline = sv.manager.Now().Add(maxLoadTime)
 	if _, sv.memoryLink = sv.task.MemoryDirAndLink(); sv.memoryLink != "" {
 		sv.scanDir = memoryPathPrefix + checkpoint.SavesDirName
 	}
@@ -194,26 +189,20 @@ func (sv *Saver) forgetPath(p string) {
 	delete(sv.paths, p)
 }
 
-// mayBeLoading reports whether the task may still have to read its resume checkpoint. The saves of
-// other ranks prove nothing, because those ranks can start earlier.
-func (sv *Saver) mayBeLoading() bool {
-	hasSaved := sv.hasStored
+// hasOwnSave reports whether the task has saved, and so has finished reading its resume checkpoint. The
+// saves of other ranks prove nothing, because those ranks can start earlier.
+func (sv *Saver) hasOwnSave() bool {
 	if sv.tree != nil { // a stored part may have only restored files
-		hasSaved = sv.tree.HasOwnSave()
+		return sv.tree.HasOwnSave()
 	}
-	return !hasSaved && sv.manager.Now().Before(sv.loadDeadline)
+	return sv.hasStored
 }
 
-// isResumeCheckpointObsolete reports whether the task no longer needs its resume checkpoint. The task
-// must have finished loading, and the memory tier must have dropped that step. In addition, either the
-// task has stored a newer checkpoint or the step is gone from the disk too.
+// isResumeCheckpointObsolete reports whether the task has saved, and the memory tier has dropped the
+// resume checkpoint.
 func (sv *Saver) isResumeCheckpointObsolete() bool {
-	if sv.mayBeLoading() {
-		return false
-	}
 	_, inMemory := sv.manager.Memory().Ref(sv.resumed)
-	_, onDisk := sv.manager.Store.Ref(sv.resumed)
-	return !inMemory && (sv.hasStored || !onDisk && !taskdir.IsMissing(sv.memoryRoot, sv.resumePaths[0]))
+	return !inMemory && sv.hasOwnSave()
 }
 
 // isPlacedResumeEntry reports whether rel is a resume checkpoint that the agent installed, rather
@@ -278,9 +267,9 @@ func (sv *Saver) freeDroppedEntries() {
 	}
 	root, dir := sv.rootAndRelPath(sv.scanDir)
 	refs := slices.DeleteFunc(sv.storedRefs(), func(ref checkpoint.Ref) bool { return !sv.manager.IsInMemory(ref) })
-	mayBeLoading := sv.mayBeLoading()
+	hasOwnSave := sv.hasOwnSave()
 	for name, dropped := range sv.tree.Dropped {
-		if mayBeLoading && dropped.IsRestored() {
+		if dropped.IsRestored() && !hasOwnSave {
 			continue
 		}
 		inUse := slices.ContainsFunc(refs, func(ref checkpoint.Ref) bool { return dropped.First <= ref.Revision && ref.Revision <= dropped.Last })
