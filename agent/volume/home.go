@@ -6,11 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -83,7 +81,8 @@ func (m *Manager) PrepareHome(ctx context.Context, a *pb.Assignment, spec *exec.
 func writeWorkspaceSpec(root string, spec *pb.JobSpec) error {
 	// Only the first job has the labels of its commit. Without them, reopening a workspace changes no file.
 	spec = proto.CloneOf(spec)
-	maps.DeleteFunc(spec.Labels, func(key, _ string) bool { return strings.HasPrefix(key, "git-") })
+	delete(spec.Labels, taskconventions.GitCommitLabel)
+	delete(spec.Labels, taskconventions.GitDirtyLabel)
 	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(spec)
 	if err != nil {
 		return err

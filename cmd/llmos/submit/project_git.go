@@ -8,17 +8,13 @@ import (
 
 	"llmos/cmd/llmos/project"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // This file records the git state of a job's code in the job's labels.
 
-const (
-	gitCommitLabel = "git-commit"
-	gitDirtyLabel  = "git-dirty"
-
-	// sharedGitTimeout limits how long git delays a submission on a slow network file system.
-	sharedGitTimeout = 2 * time.Second
-)
+// sharedGitTimeout limits how long git delays a submission on a slow network file system.
+const sharedGitTimeout = 2 * time.Second
 
 // gitState is the result of [project.GitState].
 type gitState struct {
@@ -34,7 +30,8 @@ func setGitLabels(spec *pb.JobSpec, commit string, dirty bool) {
 	if spec.Labels == nil {
 		spec.Labels = map[string]string{}
 	}
-	spec.Labels[gitCommitLabel], spec.Labels[gitDirtyLabel] = commit, strconv.FormatBool(dirty)
+	spec.Labels[taskconventions.GitCommitLabel] = commit
+	spec.Labels[taskconventions.GitDirtyLabel] = strconv.FormatBool(dirty)
 }
 
 // labelSharedWorkdir records the git state of a role that runs in the user's own directory. Services
@@ -68,6 +65,6 @@ func RemoveSharedGitLabels(spec *pb.JobSpec) {
 
 // RemoveGitLabels removes the labels that describe the commit of a job's code.
 func RemoveGitLabels(spec *pb.JobSpec) {
-	delete(spec.Labels, gitCommitLabel)
-	delete(spec.Labels, gitDirtyLabel)
+	delete(spec.Labels, taskconventions.GitCommitLabel)
+	delete(spec.Labels, taskconventions.GitDirtyLabel)
 }

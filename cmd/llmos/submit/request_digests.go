@@ -58,7 +58,7 @@ func (p *Preparer) digestRequest(ctx context.Context, request []byte, spec *pb.J
 	for _, role := range subjobs.Roles(spec) {
 		byPlace = fmt.Appendf(byPlace, "\nplace %q", role.Workdir)
 		if role.Workdir != "" {
-			byPlace = fmt.Appendf(byPlace, " %q", spec.Labels[gitCommitLabel])
+			byPlace = fmt.Appendf(byPlace, " %q", spec.Labels[taskconventions.GitCommitLabel])
 		}
 		for _, in := range role.Inputs {
 			if in.Use == pb.InputUse_INPUT_USE_CODE || in.Path == taskconventions.WorkspaceInput {
