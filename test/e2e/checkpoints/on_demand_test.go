@@ -2,13 +2,16 @@ package checkpoints
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 
+	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
 	"llmos/test/harness/wait"
@@ -137,8 +140,15 @@ func TestOtherJobOfSameUserCannotSeeRestoredShards(t *testing.T) {
 	}
 
 	// The other job started after the mount, so its mount namespace began with a copy of the mount.
+	restoreDirs := []string{exec.RestoreDir(j.taskDir(0)), exec.RestoreDir(j.taskDir(1))}
 	c.MustRun("stop", j.name)
 	c.waitUntilNoMountIsLeft()
+	for _, dir := range restoreDirs { // the copy lasts until the agent deletes the mount point, after the unmount
+		wait.For(t, "the agent to delete "+dir, func() bool {
+			_, err := os.Lstat(dir)
+			return errors.Is(err, fs.ErrNotExist)
+		})
+	}
 	if table := other.runScript(0, "cat /proc/self/mountinfo"); strings.Contains(table, "/tasks/"+j.name) {
 		t.Errorf("cat /proc/self/mountinfo in another job printed %q, want no mount of the stopped job", table)
 	}
