@@ -91,12 +91,13 @@ func TestDrainWarnsThatServiceWithVolumeStopsFirst(t *testing.T) {
 	l := startLaptop(t, 2)
 	l.runCLI("volume", "create", "db").checkOutput(0)
 	l.runCLI("serve", "--name", "web", "--volume", "db", "--", "sh", "-c",
-		"echo started >>$LLMOS_VOLUME_DB/log; exec /usr/bin/python3 -m http.server $LLMOS_PORT_HTTP").checkOutput(0)
+		"echo started >>$LLMOS_VOLUME_DB/log; echo ready; exec /usr/bin/python3 -m http.server $LLMOS_PORT_HTTP").checkOutput(0)
 	l.runCLI("volume", "ls", "db").checkOutput(0, "is in use by service web-1", "llmos stop web-1\n")
 	node := l.WaitForJob("web-1_0", "a task", func(v *pb.JobView) bool { return len(v.Tasks) > 0 }).Tasks[0].NodeId
+	l.WaitUntilReady("web-1_0")
 	l.runCLI("drain", "--stop-after", "1h", node).checkOutput(0, "service web-1 is unavailable while its replica moves")
 	l.WaitForOutput("in use by web-1_1", "volume", "ls")
-	l.WaitUntilReady("web-1")
+	l.WaitUntilReady("web-1_1")
 	l.runCLI("stop", "web").checkOutput(0)
 	l.runInVolume("cat log", "--follow").checkOutput(0, "started\nstarted\n")
 }
