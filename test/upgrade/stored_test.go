@@ -198,11 +198,13 @@ func startFromUnpackedFixture(t *testing.T, dir string) *fixture.Cluster {
 	if err := os.WriteFile(filepath.Join(c.ClientDir(), "client.json"), fmt.Appendf(nil, `{"servers":[%q]}`, c.Servers[0].Addr), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	agent, err := c.AddAgent(ctx, 0)
-	if err != nil {
+	// The stored node is ready and may have the agent's address, so only a new label shows that the agent has registered.
+	const newLabel = "started-from-archive"
+	c.AgentArgs = func(int) []string { return []string{"--label", newLabel + "=true"} }
+	if _, err := c.AddAgent(ctx, 0); err != nil {
 		t.Fatal(err)
 	}
-	c.WaitForStdout(agent.Addr, "nodes") // the stored state has the agent's former address
+	c.WaitForStdout(newLabel, "nodes", "-o", "json")
 	return c
 }
 
