@@ -292,7 +292,7 @@ func (t *containerTask) writeIdentity() (TaskIdentity, error) {
 	s := t.shim
 	id := TaskIdentity{TaskID: s.spec.TaskID, BootID: procfs.BootID(), Container: t.id, StartedMS: s.now().UnixMilli(),
 		PID: t.pid, StartTicks: t.startTicks, Cgroup: t.cgroup}
-	return id, writeJSON(s.dir, identityFile, id, syncNone)
+	return id, writeReservedJSON(s.dir, identityFile, id)
 }
 
 // supervise handles stop, kill and fail requests until the container exits. It returns the updated

@@ -164,7 +164,8 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 		s.leaveQueueTable()
 	}
 	exit.TaskID = s.spec.TaskID
-	if err = writeExitRecord(s.dir, exit); err == nil && time.Since(start) < shortTaskDuration {
+	err = writeReservedJSON(s.dir, exitFile, exitRecord{Exit: exit, Typed: true})
+	if err == nil && time.Since(start) < shortTaskDuration {
 		unsynced.add(s.dir)
 	} else if err == nil {
 		err = syncFileAndDir(s.dir, exitFile)
@@ -224,7 +225,7 @@ func (s *shim) executeTask() Exit {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err))
 	}
 	s.spec.Env = append(s.spec.Env, s.secrets.env...)
-	if err := reserveExitSpace(s.dir); err != nil {
+	if err := reserveRecordSpace(s.dir); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
 	}
 	if len(s.spec.ForwardedPorts) > 0 {
@@ -247,7 +248,7 @@ func (s *shim) executeTask() Exit {
 		id.PID, err = procfs.OuterChild(s.tree.pid)
 	}
 	if err == nil {
-		err = writeJSON(s.dir, identityFile, id, syncNone)
+		err = writeReservedJSON(s.dir, identityFile, id)
 	}
 	if err != nil {
 		// Without an identity file, the agent could not recognize the process later, so the task

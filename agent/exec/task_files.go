@@ -90,19 +90,6 @@ func ReadExit(dir string) (*Exit, error) {
 // HasExited reports whether the task in dir has an exit record.
 func HasExited(dir string) bool { return unix.Access(filepath.Join(dir, exitFile), unix.F_OK) == nil }
 
-// writeExitRecord writes the exit record into the space reserved before the start, without syncing.
-// If the reservation is unusable, writeExitRecord writes and syncs a new file.
-func writeExitRecord(dir string, e Exit) error {
-	data, err := json.Marshal(exitRecord{Exit: e, Typed: true})
-	if err == nil {
-		err = writeToReservedSpace(dir, exitFile, data)
-	}
-	if errors.Is(err, os.ErrNotExist) {
-		return writeAtomic(dir, exitFile, data, syncAll)
-	}
-	return err
-}
-
 // syncUnreportedExit syncs the exit record of a short task, unless the servers have recorded the
 // exit. A missing spec indicates that case, because the agent then calls PruneTaskDir.
 func syncUnreportedExit(dir string) {

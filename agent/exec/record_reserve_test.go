@@ -26,22 +26,31 @@ func fillFileSystem(t *testing.T, dir string) {
 	}
 }
 
-func TestExitRecordIsWrittenOnFullDisk(t *testing.T) {
+func TestRecordsAreWrittenOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("lastword", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Skip("no file system can be mounted here: ", err)
 	}
 	defer func() { _ = unix.Unmount(dir, unix.MNT_DETACH) }()
-	if err := reserveExitSpace(dir); err != nil {
+	if err := reserveRecordSpace(dir); err != nil {
 		t.Fatal(err)
 	}
 	fillFileSystem(t, dir)
 	if err := os.Mkdir(filepath.Join(dir, "late"), 0o700); err == nil {
-		if err := reserveExitSpace(filepath.Join(dir, "late")); !errors.Is(err, unix.ENOSPC) {
-			t.Errorf("reserveExitSpace() on a full disk returned %v, want ENOSPC", err)
+		if err := reserveRecordSpace(filepath.Join(dir, "late")); !errors.Is(err, unix.ENOSPC) {
+			t.Errorf("reserveRecordSpace() on a full disk returned %v, want ENOSPC", err)
 		}
 	}
-	record := bytes.Repeat([]byte("x"), exitReserveBytes)
+	want := TaskIdentity{TaskID: "fill-1.e1.r0", PID: 4711}
+	if err := writeReservedJSON(dir, identityFile, want); err != nil {
+		t.Fatal(err)
+	}
+	var got TaskIdentity
+	if _, err := readJSON(dir, identityFile, &got); err != nil || got != want {
+		t.Errorf("identity.json has %+v (error %v), want %+v", got, err, want)
+	}
+	fillFileSystem(t, dir) // the short record has freed a part of its reservation
+	record := bytes.Repeat([]byte("x"), reservedBytes)
 	if err := writeToReservedSpace(dir, "exit.json", record); err != nil {
 		t.Fatal(err)
 	}
@@ -55,10 +64,10 @@ func TestExitRecordMustFitReservedDiskSpace(t *testing.T) {
 	if err := writeToReservedSpace(dir, "exit.json", []byte("{}")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("writeToReservedSpace() without a reservation returned %v, want ErrNotExist", err)
 	}
-	if err := reserveExitSpace(dir); err != nil {
+	if err := reserveRecordSpace(dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := writeToReservedSpace(dir, "exit.json", make([]byte, exitReserveBytes+1)); !errors.Is(err, os.ErrNotExist) {
+	if err := writeToReservedSpace(dir, "exit.json", make([]byte, reservedBytes+1)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("writeToReservedSpace() with an oversized record returned %v, want ErrNotExist", err)
 	}
 	if err := writeToReservedSpace(dir, "exit.json", []byte("{}")); err != nil {
