@@ -262,9 +262,10 @@ func (e *Engine) Containers(ctx context.Context) (names []string, err error) {
 	return names, err
 }
 
-// Remove stops the daemon, unmounts its mounts and deletes its directory.
+// Remove stops the daemon and its helpers, unmounts its mounts and deletes its directory.
 func (e *Engine) Remove() error {
 	e.Stop()
+	helpersErr := e.killHelpers()
 	const mountsMax = 256
 	for range mountsMax {
 		at := e.findMount()
@@ -272,7 +273,24 @@ func (e *Engine) Remove() error {
 			break
 		}
 	}
-	return os.RemoveAll(e.dir)
+	return errors.Join(helpersErr, os.RemoveAll(e.dir))
+}
+
+// killHelpers kills the processes that still use the stopped daemon's storage. When a container exits,
+// Podman's monitor starts such a process, which would create files in the Engine's directory again.
+func (e *Engine) killHelpers() error {
+	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	defer cancel()
+	return wait.Poll(ctx, func() error {
+		helpers := processesUsing(e.dir + "/data")
+		if len(helpers) == 0 {
+			return nil
+		}
+		for _, pid := range helpers {
+			_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have exited
+		}
+		return fmt.Errorf("processes %v still use %s", helpers, e.dir)
+	})
 }
 
 // findMount returns a mount point below the Engine's directory, or "" if there is none.

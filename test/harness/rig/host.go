@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -92,26 +93,30 @@ func (p *Process) TaskPID(task string) (int, error) {
 // Children returns the PIDs of live processes whose environment, arguments, working directory or
 // open files refer to the agent's data directory. The agent itself is excluded.
 func (p *Process) Children() []int {
+	agent := p.Pid()
+	users := processesUsing(p.DataDir + string(filepath.Separator))
+	return slices.DeleteFunc(users, func(pid int) bool { return pid == agent })
+}
+
+// processesUsing returns the PIDs of the other live processes for which usesPath is true.
+func processesUsing(inside string) []int {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil
 	}
-	self, agent := os.Getpid(), p.Pid()
+	self := os.Getpid()
 	var out []int
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
-		if err != nil || pid == self || pid == agent {
+		if err != nil || pid == self {
 			continue
 		}
-		if p.ownsProcess(filepath.Join("/proc", e.Name())) {
+		proc := filepath.Join("/proc", e.Name())
+		if !isDead(proc) && usesPath(proc, inside) {
 			out = append(out, pid)
 		}
 	}
 	return out
-}
-
-func (p *Process) ownsProcess(proc string) bool {
-	return !isDead(proc) && usesPath(proc, p.DataDir+string(filepath.Separator))
 }
 
 // usesPath reports whether the given path prefix appears in a process's environment, arguments,
