@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file reserves disk space for the records that a shim writes after the task has started. The
-// task can fill the disk before then. A task without an identity record would be killed, and a
-// successful task without an exit record would be rerun if the agent was down.
+// This file reserves disk space for the records that a shim writes after the task has started. By
+// then, the task may have filled the disk. The shim kills a task whose identity record it cannot
+// write. A successful task without an exit record runs again if the agent was down.
 
 const (
 	reservedSuffix = ".reserved"
