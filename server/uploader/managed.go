@@ -27,6 +27,10 @@ type managedCopy struct {
 	createdMS int64
 }
 
+func managedCopyOf(v *pb.ArtifactVersion) managedCopy {
+	return managedCopy{series{v.Store.Location, v.Artifact}, v.Version, v.CreatedMs}
+}
+
 func (p *planner) addManagedCopies() {
 	if !p.st.Supports(stateversion.ManagedCopies) || len(p.stores()) == 0 {
 		return

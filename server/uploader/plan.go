@@ -39,7 +39,7 @@ func planUploads(st *state.State, wasFinal finalSaves) *planner {
 	for v := range st.ArtifactVersions("") {
 		switch {
 		case state.IsManaged(v):
-			p.managed[managedCopy{series{v.Store.Location, v.Artifact}, v.Version, v.CreatedMs}] = true
+			p.managed[managedCopyOf(v)] = true
 		case v.Store != nil && v.Store.StoredMs == 0:
 			p.addArtifactVersion(v)
 		}

@@ -18,13 +18,14 @@ import (
 // sweep is the comparison of one series, or the listing of one store.
 type sweep struct {
 	series
-	found []string // the result of a listing: the artifacts in the store
+	found []string      // the result of a listing: the artifacts in the store
+	kept  []managedCopy // the result of a comparison: the copies that the state listed
 }
 
 // sweeper tracks the series that need a sweep.
 type sweeper struct {
 	stores  map[string][]string  // the queues of each store in the last plan
-	managed map[managedCopy]bool // from the last plan
+	managed map[managedCopy]bool // from the last plan, and from the uploads and sweeps that have finished since
 	stale   map[series]bool
 	failed  map[series]bool // the stale series whose last operation was a failed sweep
 }
@@ -94,12 +95,13 @@ func (s *sweeper) start(u upload) {
 	}
 }
 
-// finish notes the result of u.
+// finish notes the result of u. It remembers the copies that u has left in the store, because a version can
+// enter and leave the state between two plans.
 func (s *sweeper) finish(u upload, err error) {
 	v := u.version
 	switch {
 	case v.Managed == nil:
-	case u.sweep == nil: // the version may have left the state before a plan has seen its upload
+	case u.sweep == nil:
 		s.managed[managedCopy{series{v.Location, v.Artifact}, uint64(v.Number), v.TimeMs}] = true
 	case err != nil:
 		s.stale[u.sweep.series] = true
@@ -107,6 +109,9 @@ func (s *sweeper) finish(u upload, err error) {
 	default:
 		for _, artifact := range u.sweep.found {
 			s.stale[series{v.Location, artifact}] = true
+		}
+		for _, c := range u.sweep.kept {
+			s.managed[c] = true
 		}
 	}
 }
@@ -139,6 +144,7 @@ func (c Cluster) runSweep(ctx context.Context, u upload, agent pb.AgentServiceCl
 			continue
 		}
 		isUnused = false
+		u.sweep.kept = append(u.sweep.kept, managedCopyOf(v))
 		isListed := slices.ContainsFunc(listing.Versions, func(s *pb.StoredVersion) bool { return s.Number == int64(v.Version) })
 		// The last copy is never given up, because a store can look empty while its file system is not mounted.
 		if !isListed && v.Store.StoredMs > 0 && len(v.NodeIds) > 0 {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -120,7 +121,13 @@ func TestRestoredClusterGetsVolumesAndCodeFromStore(t *testing.T) {
 		}
 		mustRunCombined(t, c, "volume", "rm", volume, "--yes")
 	}
-	wait.For(t, "the volumes to leave the store", func() bool { n, _ := storedObjects(store, "_volume."); return n == 0 })
+	wait.NoError(t, func() error {
+		if n, _ := storedObjects(store, "_volume."); n > 0 {
+			listing := mustRunCombined(t, c, "volume", "ls")
+			return fmt.Errorf("the store has %d objects of removed volumes; the cluster lists:\n%s", n, listing)
+		}
+		return nil
+	})
 }
 
 func TestVolumeInBucketOutlivesAllNodes(t *testing.T) {
