@@ -60,6 +60,9 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 // adoptVersion records next, a version that a node or a store has kept through a restore. c has its provenance.
 func (a *applier) adoptVersion(c *pb.HoldArtifact, next *pb.ArtifactVersion) *pb.Fault {
 	from := c.Provenance
+	if a.txn.IsVolumeRemoved(taskconventions.VolumeOfArtifact(c.Artifact)) {
+		return nil
+	}
 	if f := a.adoptVolumeOfCopy(c); f != nil {
 		return f
 	}

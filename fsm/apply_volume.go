@@ -151,6 +151,7 @@ func (a *applier) recoverVolume(v *pb.Volume, confirmed *pb.VolumeRecovery) *pb.
 		a.txn.PutVolume(next)
 		return nil
 	}
+	next.Restored = v.Restored || !state.IsVolumeConfirmed(a.txn, v)
 	if plan.DiscardsChanges {
 		a.continueWithVersion(next, plan.Version)
 	}
@@ -236,5 +237,9 @@ func (a *applier) removeVolume(v *pb.Volume) *pb.Fault {
 		a.deleteVolumeVersion(v, version.Version)
 	}
 	a.txn.DeleteVolume(v)
+	// Before the recovery, the user may have seen an outdated record, so the files of the volume can still return.
+	if v.Restored && state.IsVolumeConfirmed(a.txn, v) {
+		a.txn.MarkVolumeRemoved(d.Id)
+	}
 	return nil
 }

@@ -82,7 +82,7 @@ func (a *applier) reportVolume(c *pb.ReportVolume) *pb.Fault {
 	if report.Outcome == pb.VolumeOutcome_VOLUME_OUTCOME_OFFERED && a.hasVolumeHistory() {
 		return a.answerOffer(v, c)
 	}
-	if v == nil && !isFromLostHistory {
+	if v == nil && (!isFromLostHistory || a.txn.IsVolumeRemoved(report.Definition.GetId())) {
 		return nil // a user has removed the volume
 	}
 	if v == nil {

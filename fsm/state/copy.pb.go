@@ -723,6 +723,7 @@ func CopyVolume(m *pb.Volume) *pb.Volume {
 		SavesAnswered:   m.SavesAnswered,
 		SaveError:       m.SaveError,
 		NeedsRepair:     m.NeedsRepair,
+		Restored:        m.Restored,
 	}
 }
 

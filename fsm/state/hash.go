@@ -45,6 +45,7 @@ const (
 	tableVolumes
 	tableDeletedJobs
 	tableSiteRuns
+	tableRemovedVolumes
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

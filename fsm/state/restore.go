@@ -70,6 +70,8 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_PoolHost{PoolHost: r}}
 		}) && yieldRecords(s.volumes.recordsWithPrefix(nil), yield, func(r *pb.Volume) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Volume{Volume: r}}
+		}) && yieldRecords(s.removedVolumes.recordsWithPrefix(nil), yield, func(r *pb.RemovedVolume) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_RemovedVolume{RemovedVolume: r}}
 		}) && yieldRecords(s.DeletedJobs(), yield, func(r *pb.DeletedJob) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_DeletedJob{DeletedJob: r}}
 		}) && yieldRecords(s.SiteRuns(), yield, func(r *pb.SiteRun) *pb.SnapshotRecord {
@@ -178,6 +180,8 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.poolHosts, []byte(rec.PoolHost.GetName()), rec.PoolHost)
 	case *pb.SnapshotRecord_Volume:
 		return r.addVolume(rec.Volume)
+	case *pb.SnapshotRecord_RemovedVolume:
+		return loadRecord(r, &t.removedVolumes, []byte(rec.RemovedVolume.GetId()), rec.RemovedVolume)
 	case *pb.SnapshotRecord_SiteRun:
 		return loadRecord(r, &t.siteRuns, []byte(rec.SiteRun.GetJobId()), rec.SiteRun)
 	}

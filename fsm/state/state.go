@@ -61,7 +61,8 @@ type State struct {
 	pools     rowTree[*pb.Pool]     // by name
 	poolHosts rowTree[*pb.PoolHost] // by name
 
-	volumes rowTree[*pb.Volume] // by ID
+	volumes        rowTree[*pb.Volume]        // by ID
+	removedVolumes rowTree[*pb.RemovedVolume] // by ID
 
 	siteRuns rowTree[*pb.SiteRun] // by job ID
 
@@ -137,7 +138,8 @@ func New() *State {
 		destinations: newRowTree[*pb.Destination](), outbox: newRowTree[*pb.Notification](),
 		notifySettings: newRowTree[*pb.NotifySettings](),
 		pools:          newRowTree[*pb.Pool](), poolHosts: newRowTree[*pb.PoolHost](),
-		volumes: newRowTree[*pb.Volume](),
+		volumes:        newRowTree[*pb.Volume](),
+		removedVolumes: newRowTree[*pb.RemovedVolume](),
 
 		siteRuns: newRowTree[*pb.SiteRun](),
 		indexes: indexes{

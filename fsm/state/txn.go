@@ -105,6 +105,8 @@ type Txn struct {
 	nodeVolumes btree.Editor[*pb.Volume]
 	volumeJobs  btree.Editor[string]
 
+	removedVolumes tableEditor[*pb.RemovedVolume]
+
 	siteRuns tableEditor[*pb.SiteRun]
 }
 
@@ -149,6 +151,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.pools = newTableEditor(tablePools, s.pools, j)
 	t.poolHosts = newTableEditor(tablePoolHosts, s.poolHosts, j)
 	t.volumes = newTableEditor(tableVolumes, s.volumes, j)
+	t.removedVolumes = newTableEditor(tableRemovedVolumes, s.removedVolumes, j)
 	t.volumeNames = btree.NewEditor(s.volumeNames, j)
 	t.nodeVolumes = btree.NewEditor(s.nodeVolumes, j)
 	t.volumeJobs = btree.NewEditor(s.volumeJobs, j)
@@ -238,6 +241,7 @@ func (t *Txn) Commit() *State {
 	n.pools = t.pools.commitAndHash(&t.hash, &t.hasher)
 	n.poolHosts = t.poolHosts.commitAndHash(&t.hash, &t.hasher)
 	n.volumes = t.volumes.commitAndHash(&t.hash, &t.hasher)
+	n.removedVolumes = t.removedVolumes.commitAndHash(&t.hash, &t.hasher)
 	n.siteRuns = t.siteRuns.commitAndHash(&t.hash, &t.hasher)
 	n.hash = t.hash
 	n.indexes = indexes{

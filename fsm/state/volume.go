@@ -138,6 +138,14 @@ func (t *Txn) DeleteVolume(v *pb.Volume) {
 	t.volumes.removeRecord([]byte(id))
 }
 
+// MarkVolumeRemoved keeps the cluster from adopting the volume with the given ID again.
+func (t *Txn) MarkVolumeRemoved(id string) {
+	t.removedVolumes.putRecord([]byte(id), &pb.RemovedVolume{Id: id})
+}
+
+// IsVolumeRemoved reports whether MarkVolumeRemoved was called with id.
+func (t *Txn) IsVolumeRemoved(id string) bool { return t.removedVolumes.record([]byte(id)) != nil }
+
 func (r *Restorer) addVolume(v *pb.Volume) error {
 	if err := loadRecord(r, &r.txn.volumes, []byte(v.GetDefinition().GetId()), v); err != nil {
 		return err
@@ -196,6 +204,9 @@ func checkVolumes(c *invariantChecker) {
 		d := v.Definition
 		if c.s.Queue(d.Queue) == nil || v.Writer != nil && v.NodeId == "" {
 			c.fail("volume %s has no queue, or has a writer without a node", d.Name)
+		}
+		if lookupRecord(c.s.removedVolumes, []byte(d.Id)) != nil {
+			c.fail("volume %s has returned after its removal", d.Name)
 		}
 		for _, number := range []uint64{v.Version, v.PreviousVersion} {
 			if number != 0 && c.s.ArtifactVersion(taskconventions.VolumeArtifact(d.Id), number) == nil {

@@ -3675,6 +3675,7 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_Volume
 	//	*SnapshotRecord_SiteRun
 	//	*SnapshotRecord_DeletedJob
+	//	*SnapshotRecord_RemovedVolume
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3996,6 +3997,15 @@ func (x *SnapshotRecord) GetDeletedJob() *DeletedJob {
 	return nil
 }
 
+func (x *SnapshotRecord) GetRemovedVolume() *RemovedVolume {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_RemovedVolume); ok {
+			return x.RemovedVolume
+		}
+	}
+	return nil
+}
+
 type isSnapshotRecord_Record interface {
 	isSnapshotRecord_Record()
 }
@@ -4124,6 +4134,10 @@ type SnapshotRecord_DeletedJob struct {
 	DeletedJob *DeletedJob `protobuf:"bytes,3440,opt,name=deleted_job,json=deletedJob,proto3,oneof"`
 }
 
+type SnapshotRecord_RemovedVolume struct {
+	RemovedVolume *RemovedVolume `protobuf:"bytes,3700,opt,name=removed_volume,json=removedVolume,proto3,oneof"`
+}
+
 func (*SnapshotRecord_Cluster) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Job) isSnapshotRecord_Record() {}
@@ -4185,6 +4199,8 @@ func (*SnapshotRecord_Volume) isSnapshotRecord_Record() {}
 func (*SnapshotRecord_SiteRun) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_DeletedJob) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_RemovedVolume) isSnapshotRecord_Record() {}
 
 // NameSequence stores the next sequence number for the IDs of jobs with a given name.
 type NameSequence struct {
@@ -4589,7 +4605,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xb6\r\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xff\r\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -4633,7 +4649,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"H\x00R\asiteRun\x12>\n" +
 	"\vdeleted_job\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeletedJobB\x04\xc0\xf3\x18\n" +
 	"H\x00R\n" +
-	"deletedJobB\b\n" +
+	"deletedJob\x12G\n" +
+	"\x0eremoved_volume\x18\xf4\x1c \x01(\v2\x17.llmos.v1.RemovedVolumeB\x04\xc0\xf3\x18\vH\x00R\rremovedVolumeB\b\n" +
 	"\x06record\"6\n" +
 	"\fNameSequence\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4776,6 +4793,7 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*PoolHost)(nil),             // 117: llmos.v1.PoolHost
 	(*Volume)(nil),               // 118: llmos.v1.Volume
 	(*SiteRun)(nil),              // 119: llmos.v1.SiteRun
+	(*RemovedVolume)(nil),        // 120: llmos.v1.RemovedVolume
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4906,11 +4924,12 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	118, // 125: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
 	119, // 126: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
 	90,  // 127: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
-	128, // [128:128] is the sub-list for method output_type
-	128, // [128:128] is the sub-list for method input_type
-	128, // [128:128] is the sub-list for extension type_name
-	128, // [128:128] is the sub-list for extension extendee
-	0,   // [0:128] is the sub-list for field type_name
+	120, // 128: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
+	129, // [129:129] is the sub-list for method output_type
+	129, // [129:129] is the sub-list for method input_type
+	129, // [129:129] is the sub-list for extension type_name
+	129, // [129:129] is the sub-list for extension extendee
+	0,   // [0:129] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -5025,6 +5044,7 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_Volume)(nil),
 		(*SnapshotRecord_SiteRun)(nil),
 		(*SnapshotRecord_DeletedJob)(nil),
+		(*SnapshotRecord_RemovedVolume)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

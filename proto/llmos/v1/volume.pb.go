@@ -179,6 +179,7 @@ type Volume struct {
 	// Why the node could not take a version while a task ran, or could not repair the current version.
 	SaveError     string `protobuf:"bytes,16,opt,name=save_error,json=saveError,proto3" json:"save_error,omitempty"`
 	NeedsRepair   bool   `protobuf:"varint,17,opt,name=needs_repair,json=needsRepair,proto3" json:"needs_repair,omitempty"` // The node must store its directory again, because copies were lost.
+	Restored      bool   `protobuf:"varint,18,opt,name=restored,proto3" json:"restored,omitempty"`                          // A user has recovered the volume after a restore of the cluster.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -332,6 +333,59 @@ func (x *Volume) GetNeedsRepair() bool {
 	return false
 }
 
+func (x *Volume) GetRestored() bool {
+	if x != nil {
+		return x.Restored
+	}
+	return false
+}
+
+// RemovedVolume records that a user has removed a restored volume after its recovery. Nodes and stores can still
+// have its files from before the restore. The cluster deletes those files instead of adopting them.
+type RemovedVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovedVolume) Reset() {
+	*x = RemovedVolume{}
+	mi := &file_llmos_v1_volume_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovedVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovedVolume) ProtoMessage() {}
+
+func (x *RemovedVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_volume_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovedVolume.ProtoReflect.Descriptor instead.
+func (*RemovedVolume) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RemovedVolume) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 // VolumeWriter is the task that has, or last had, the lease of a volume. The task runs on Volume.node_id.
 type VolumeWriter struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -346,7 +400,7 @@ type VolumeWriter struct {
 
 func (x *VolumeWriter) Reset() {
 	*x = VolumeWriter{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[1]
+	mi := &file_llmos_v1_volume_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +412,7 @@ func (x *VolumeWriter) String() string {
 func (*VolumeWriter) ProtoMessage() {}
 
 func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[1]
+	mi := &file_llmos_v1_volume_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +425,7 @@ func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeWriter.ProtoReflect.Descriptor instead.
 func (*VolumeWriter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *VolumeWriter) GetTaskId() string {
@@ -429,7 +483,7 @@ type ChangeVolume struct {
 
 func (x *ChangeVolume) Reset() {
 	*x = ChangeVolume{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[2]
+	mi := &file_llmos_v1_volume_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -441,7 +495,7 @@ func (x *ChangeVolume) String() string {
 func (*ChangeVolume) ProtoMessage() {}
 
 func (x *ChangeVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[2]
+	mi := &file_llmos_v1_volume_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -454,7 +508,7 @@ func (x *ChangeVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVolume.ProtoReflect.Descriptor instead.
 func (*ChangeVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ChangeVolume) GetVolumeId() string {
@@ -582,7 +636,7 @@ type VolumeSave struct {
 
 func (x *VolumeSave) Reset() {
 	*x = VolumeSave{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[3]
+	mi := &file_llmos_v1_volume_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +648,7 @@ func (x *VolumeSave) String() string {
 func (*VolumeSave) ProtoMessage() {}
 
 func (x *VolumeSave) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[3]
+	mi := &file_llmos_v1_volume_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +661,7 @@ func (x *VolumeSave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeSave.ProtoReflect.Descriptor instead.
 func (*VolumeSave) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VolumeSave) GetIntervalMs() int64 {
@@ -628,7 +682,7 @@ type NewVolume struct {
 
 func (x *NewVolume) Reset() {
 	*x = NewVolume{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[4]
+	mi := &file_llmos_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +694,7 @@ func (x *NewVolume) String() string {
 func (*NewVolume) ProtoMessage() {}
 
 func (x *NewVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[4]
+	mi := &file_llmos_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +707,7 @@ func (x *NewVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewVolume.ProtoReflect.Descriptor instead.
 func (*NewVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *NewVolume) GetDefinition() *VolumeDefinition {
@@ -684,7 +738,7 @@ type VolumeRecovery struct {
 
 func (x *VolumeRecovery) Reset() {
 	*x = VolumeRecovery{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[5]
+	mi := &file_llmos_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +750,7 @@ func (x *VolumeRecovery) String() string {
 func (*VolumeRecovery) ProtoMessage() {}
 
 func (x *VolumeRecovery) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[5]
+	mi := &file_llmos_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +763,7 @@ func (x *VolumeRecovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeRecovery.ProtoReflect.Descriptor instead.
 func (*VolumeRecovery) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VolumeRecovery) GetLease() uint64 {
@@ -766,7 +820,7 @@ type VolumeReport struct {
 
 func (x *VolumeReport) Reset() {
 	*x = VolumeReport{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[6]
+	mi := &file_llmos_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -778,7 +832,7 @@ func (x *VolumeReport) String() string {
 func (*VolumeReport) ProtoMessage() {}
 
 func (x *VolumeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[6]
+	mi := &file_llmos_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -791,7 +845,7 @@ func (x *VolumeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeReport.ProtoReflect.Descriptor instead.
 func (*VolumeReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VolumeReport) GetDefinition() *VolumeDefinition {
@@ -911,7 +965,7 @@ type ReportVolume struct {
 
 func (x *ReportVolume) Reset() {
 	*x = ReportVolume{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[7]
+	mi := &file_llmos_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +977,7 @@ func (x *ReportVolume) String() string {
 func (*ReportVolume) ProtoMessage() {}
 
 func (x *ReportVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[7]
+	mi := &file_llmos_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +990,7 @@ func (x *ReportVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportVolume.ProtoReflect.Descriptor instead.
 func (*ReportVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReportVolume) GetNodeId() string {
@@ -973,7 +1027,7 @@ type VolumeOrders struct {
 
 func (x *VolumeOrders) Reset() {
 	*x = VolumeOrders{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[8]
+	mi := &file_llmos_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1039,7 @@ func (x *VolumeOrders) String() string {
 func (*VolumeOrders) ProtoMessage() {}
 
 func (x *VolumeOrders) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[8]
+	mi := &file_llmos_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1052,7 @@ func (x *VolumeOrders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeOrders.ProtoReflect.Descriptor instead.
 func (*VolumeOrders) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VolumeOrders) GetIndex() uint64 {
@@ -1049,7 +1103,7 @@ type VolumeOrder struct {
 
 func (x *VolumeOrder) Reset() {
 	*x = VolumeOrder{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[9]
+	mi := &file_llmos_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1115,7 @@ func (x *VolumeOrder) String() string {
 func (*VolumeOrder) ProtoMessage() {}
 
 func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[9]
+	mi := &file_llmos_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1128,7 @@ func (x *VolumeOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeOrder.ProtoReflect.Descriptor instead.
 func (*VolumeOrder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VolumeOrder) GetDefinition() *VolumeDefinition {
@@ -1155,7 +1209,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[10]
+	mi := &file_llmos_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1221,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[10]
+	mi := &file_llmos_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1234,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -1239,7 +1293,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[11]
+	mi := &file_llmos_v1_volume_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1251,7 +1305,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[11]
+	mi := &file_llmos_v1_volume_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1264,7 +1318,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListVolumesRequest) GetName() string {
@@ -1306,7 +1360,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[12]
+	mi := &file_llmos_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1318,7 +1372,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[12]
+	mi := &file_llmos_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1331,7 +1385,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*VolumeView {
@@ -1373,7 +1427,7 @@ type VolumeView struct {
 
 func (x *VolumeView) Reset() {
 	*x = VolumeView{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[13]
+	mi := &file_llmos_v1_volume_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1439,7 @@ func (x *VolumeView) String() string {
 func (*VolumeView) ProtoMessage() {}
 
 func (x *VolumeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[13]
+	mi := &file_llmos_v1_volume_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1452,7 @@ func (x *VolumeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeView.ProtoReflect.Descriptor instead.
 func (*VolumeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *VolumeView) GetVolume() *Volume {
@@ -1475,7 +1529,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[14]
+	mi := &file_llmos_v1_volume_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1541,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[14]
+	mi := &file_llmos_v1_volume_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,7 +1554,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ResizeVolumeRequest) GetName() string {
@@ -1537,7 +1591,7 @@ type SaveVolumeRequest struct {
 
 func (x *SaveVolumeRequest) Reset() {
 	*x = SaveVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[15]
+	mi := &file_llmos_v1_volume_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1549,7 +1603,7 @@ func (x *SaveVolumeRequest) String() string {
 func (*SaveVolumeRequest) ProtoMessage() {}
 
 func (x *SaveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[15]
+	mi := &file_llmos_v1_volume_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1562,7 +1616,7 @@ func (x *SaveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SaveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SaveVolumeRequest) GetName() string {
@@ -1606,7 +1660,7 @@ type SaveVolumeResponse struct {
 
 func (x *SaveVolumeResponse) Reset() {
 	*x = SaveVolumeResponse{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[16]
+	mi := &file_llmos_v1_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1672,7 @@ func (x *SaveVolumeResponse) String() string {
 func (*SaveVolumeResponse) ProtoMessage() {}
 
 func (x *SaveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[16]
+	mi := &file_llmos_v1_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1685,7 @@ func (x *SaveVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveVolumeResponse.ProtoReflect.Descriptor instead.
 func (*SaveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SaveVolumeResponse) GetRequest() uint64 {
@@ -1675,7 +1729,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[17]
+	mi := &file_llmos_v1_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1741,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[17]
+	mi := &file_llmos_v1_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1754,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RecoverVolumeRequest) GetName() string {
@@ -1741,7 +1795,7 @@ type RecoverVolumeResponse struct {
 
 func (x *RecoverVolumeResponse) Reset() {
 	*x = RecoverVolumeResponse{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[18]
+	mi := &file_llmos_v1_volume_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1753,7 +1807,7 @@ func (x *RecoverVolumeResponse) String() string {
 func (*RecoverVolumeResponse) ProtoMessage() {}
 
 func (x *RecoverVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[18]
+	mi := &file_llmos_v1_volume_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1766,7 +1820,7 @@ func (x *RecoverVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RecoverVolumeResponse) GetPlan() *VolumeRecovery {
@@ -1794,7 +1848,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[19]
+	mi := &file_llmos_v1_volume_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1806,7 +1860,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[19]
+	mi := &file_llmos_v1_volume_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1819,7 +1873,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RemoveVolumeRequest) GetName() string {
@@ -1852,7 +1906,7 @@ type RemoveVolumeResponse struct {
 
 func (x *RemoveVolumeResponse) Reset() {
 	*x = RemoveVolumeResponse{}
-	mi := &file_llmos_v1_volume_proto_msgTypes[20]
+	mi := &file_llmos_v1_volume_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1864,7 +1918,7 @@ func (x *RemoveVolumeResponse) String() string {
 func (*RemoveVolumeResponse) ProtoMessage() {}
 
 func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_volume_proto_msgTypes[20]
+	mi := &file_llmos_v1_volume_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1877,7 +1931,7 @@ func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_volume_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveVolumeResponse) GetIndex() uint64 {
@@ -1891,7 +1945,7 @@ var File_llmos_v1_volume_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/volume.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\x1a\x1bllmos/v1/volume_state.proto\"\x97\x05\n" +
+	"\x15llmos/v1/volume.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\x1a\x1bllmos/v1/volume_state.proto\"\xb9\x05\n" +
 	"\x06Volume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -1917,7 +1971,10 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x0esaves_answered\x18\x0f \x01(\x04B\x04\xc0\xf3\x18\vR\rsavesAnswered\x12#\n" +
 	"\n" +
 	"save_error\x18\x10 \x01(\tB\x04\xc0\xf3\x18\vR\tsaveError\x12'\n" +
-	"\fneeds_repair\x18\x11 \x01(\bB\x04\xc0\xf3\x18\vR\vneedsRepair\"\x8d\x01\n" +
+	"\fneeds_repair\x18\x11 \x01(\bB\x04\xc0\xf3\x18\vR\vneedsRepair\x12 \n" +
+	"\brestored\x18\x12 \x01(\bB\x04\xc0\xf3\x18\vR\brestored\"\x1f\n" +
+	"\rRemovedVolume\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x8d\x01\n" +
 	"\fVolumeWriter\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x19\n" +
@@ -2086,57 +2143,58 @@ func file_llmos_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_llmos_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_llmos_v1_volume_proto_goTypes = []any{
 	(VolumeOutcome)(0),            // 0: llmos.v1.VolumeOutcome
 	(VolumeStatus)(0),             // 1: llmos.v1.VolumeStatus
 	(*Volume)(nil),                // 2: llmos.v1.Volume
-	(*VolumeWriter)(nil),          // 3: llmos.v1.VolumeWriter
-	(*ChangeVolume)(nil),          // 4: llmos.v1.ChangeVolume
-	(*VolumeSave)(nil),            // 5: llmos.v1.VolumeSave
-	(*NewVolume)(nil),             // 6: llmos.v1.NewVolume
-	(*VolumeRecovery)(nil),        // 7: llmos.v1.VolumeRecovery
-	(*VolumeReport)(nil),          // 8: llmos.v1.VolumeReport
-	(*ReportVolume)(nil),          // 9: llmos.v1.ReportVolume
-	(*VolumeOrders)(nil),          // 10: llmos.v1.VolumeOrders
-	(*VolumeOrder)(nil),           // 11: llmos.v1.VolumeOrder
-	(*CreateVolumeRequest)(nil),   // 12: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),    // 13: llmos.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),   // 14: llmos.v1.ListVolumesResponse
-	(*VolumeView)(nil),            // 15: llmos.v1.VolumeView
-	(*ResizeVolumeRequest)(nil),   // 16: llmos.v1.ResizeVolumeRequest
-	(*SaveVolumeRequest)(nil),     // 17: llmos.v1.SaveVolumeRequest
-	(*SaveVolumeResponse)(nil),    // 18: llmos.v1.SaveVolumeResponse
-	(*RecoverVolumeRequest)(nil),  // 19: llmos.v1.RecoverVolumeRequest
-	(*RecoverVolumeResponse)(nil), // 20: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeRequest)(nil),   // 21: llmos.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil),  // 22: llmos.v1.RemoveVolumeResponse
-	(*VolumeDefinition)(nil),      // 23: llmos.v1.VolumeDefinition
-	(*JobSpec)(nil),               // 24: llmos.v1.JobSpec
-	(*ArtifactVersion)(nil),       // 25: llmos.v1.ArtifactVersion
+	(*RemovedVolume)(nil),         // 3: llmos.v1.RemovedVolume
+	(*VolumeWriter)(nil),          // 4: llmos.v1.VolumeWriter
+	(*ChangeVolume)(nil),          // 5: llmos.v1.ChangeVolume
+	(*VolumeSave)(nil),            // 6: llmos.v1.VolumeSave
+	(*NewVolume)(nil),             // 7: llmos.v1.NewVolume
+	(*VolumeRecovery)(nil),        // 8: llmos.v1.VolumeRecovery
+	(*VolumeReport)(nil),          // 9: llmos.v1.VolumeReport
+	(*ReportVolume)(nil),          // 10: llmos.v1.ReportVolume
+	(*VolumeOrders)(nil),          // 11: llmos.v1.VolumeOrders
+	(*VolumeOrder)(nil),           // 12: llmos.v1.VolumeOrder
+	(*CreateVolumeRequest)(nil),   // 13: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),    // 14: llmos.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),   // 15: llmos.v1.ListVolumesResponse
+	(*VolumeView)(nil),            // 16: llmos.v1.VolumeView
+	(*ResizeVolumeRequest)(nil),   // 17: llmos.v1.ResizeVolumeRequest
+	(*SaveVolumeRequest)(nil),     // 18: llmos.v1.SaveVolumeRequest
+	(*SaveVolumeResponse)(nil),    // 19: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeRequest)(nil),  // 20: llmos.v1.RecoverVolumeRequest
+	(*RecoverVolumeResponse)(nil), // 21: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeRequest)(nil),   // 22: llmos.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil),  // 23: llmos.v1.RemoveVolumeResponse
+	(*VolumeDefinition)(nil),      // 24: llmos.v1.VolumeDefinition
+	(*JobSpec)(nil),               // 25: llmos.v1.JobSpec
+	(*ArtifactVersion)(nil),       // 26: llmos.v1.ArtifactVersion
 }
 var file_llmos_v1_volume_proto_depIdxs = []int32{
-	23, // 0: llmos.v1.Volume.definition:type_name -> llmos.v1.VolumeDefinition
-	3,  // 1: llmos.v1.Volume.writer:type_name -> llmos.v1.VolumeWriter
-	24, // 2: llmos.v1.Volume.workspace:type_name -> llmos.v1.JobSpec
-	6,  // 3: llmos.v1.ChangeVolume.create:type_name -> llmos.v1.NewVolume
-	7,  // 4: llmos.v1.ChangeVolume.recover:type_name -> llmos.v1.VolumeRecovery
-	5,  // 5: llmos.v1.ChangeVolume.save:type_name -> llmos.v1.VolumeSave
-	23, // 6: llmos.v1.NewVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	25, // 7: llmos.v1.NewVolume.content:type_name -> llmos.v1.ArtifactVersion
-	23, // 8: llmos.v1.VolumeReport.definition:type_name -> llmos.v1.VolumeDefinition
+	24, // 0: llmos.v1.Volume.definition:type_name -> llmos.v1.VolumeDefinition
+	4,  // 1: llmos.v1.Volume.writer:type_name -> llmos.v1.VolumeWriter
+	25, // 2: llmos.v1.Volume.workspace:type_name -> llmos.v1.JobSpec
+	7,  // 3: llmos.v1.ChangeVolume.create:type_name -> llmos.v1.NewVolume
+	8,  // 4: llmos.v1.ChangeVolume.recover:type_name -> llmos.v1.VolumeRecovery
+	6,  // 5: llmos.v1.ChangeVolume.save:type_name -> llmos.v1.VolumeSave
+	24, // 6: llmos.v1.NewVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	26, // 7: llmos.v1.NewVolume.content:type_name -> llmos.v1.ArtifactVersion
+	24, // 8: llmos.v1.VolumeReport.definition:type_name -> llmos.v1.VolumeDefinition
 	0,  // 9: llmos.v1.VolumeReport.outcome:type_name -> llmos.v1.VolumeOutcome
-	8,  // 10: llmos.v1.ReportVolume.report:type_name -> llmos.v1.VolumeReport
-	25, // 11: llmos.v1.ReportVolume.content:type_name -> llmos.v1.ArtifactVersion
-	11, // 12: llmos.v1.VolumeOrders.orders:type_name -> llmos.v1.VolumeOrder
-	23, // 13: llmos.v1.VolumeOrder.definition:type_name -> llmos.v1.VolumeDefinition
-	15, // 14: llmos.v1.ListVolumesResponse.volumes:type_name -> llmos.v1.VolumeView
+	9,  // 10: llmos.v1.ReportVolume.report:type_name -> llmos.v1.VolumeReport
+	26, // 11: llmos.v1.ReportVolume.content:type_name -> llmos.v1.ArtifactVersion
+	12, // 12: llmos.v1.VolumeOrders.orders:type_name -> llmos.v1.VolumeOrder
+	24, // 13: llmos.v1.VolumeOrder.definition:type_name -> llmos.v1.VolumeDefinition
+	16, // 14: llmos.v1.ListVolumesResponse.volumes:type_name -> llmos.v1.VolumeView
 	2,  // 15: llmos.v1.VolumeView.volume:type_name -> llmos.v1.Volume
 	1,  // 16: llmos.v1.VolumeView.status:type_name -> llmos.v1.VolumeStatus
-	25, // 17: llmos.v1.VolumeView.versions:type_name -> llmos.v1.ArtifactVersion
-	7,  // 18: llmos.v1.RecoverVolumeRequest.confirm:type_name -> llmos.v1.VolumeRecovery
-	7,  // 19: llmos.v1.RecoverVolumeResponse.plan:type_name -> llmos.v1.VolumeRecovery
-	15, // 20: llmos.v1.RecoverVolumeResponse.volume:type_name -> llmos.v1.VolumeView
+	26, // 17: llmos.v1.VolumeView.versions:type_name -> llmos.v1.ArtifactVersion
+	8,  // 18: llmos.v1.RecoverVolumeRequest.confirm:type_name -> llmos.v1.VolumeRecovery
+	8,  // 19: llmos.v1.RecoverVolumeResponse.plan:type_name -> llmos.v1.VolumeRecovery
+	16, // 20: llmos.v1.RecoverVolumeResponse.volume:type_name -> llmos.v1.VolumeView
 	21, // [21:21] is the sub-list for method output_type
 	21, // [21:21] is the sub-list for method input_type
 	21, // [21:21] is the sub-list for extension type_name
@@ -2154,7 +2212,7 @@ func file_llmos_v1_volume_proto_init() {
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_volume_state_proto_init()
-	file_llmos_v1_volume_proto_msgTypes[2].OneofWrappers = []any{
+	file_llmos_v1_volume_proto_msgTypes[3].OneofWrappers = []any{
 		(*ChangeVolume_Create)(nil),
 		(*ChangeVolume_LimitBytes)(nil),
 		(*ChangeVolume_Recover)(nil),
@@ -2168,7 +2226,7 @@ func file_llmos_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_volume_proto_rawDesc), len(file_llmos_v1_volume_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

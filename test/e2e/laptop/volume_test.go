@@ -195,6 +195,22 @@ func TestRestoreAdoptsVolumesFromTheirCopies(t *testing.T) {
 	survivor := "node=" + l.Agents[1].Name
 	l.runInVolume("cat log", "--follow", "--where", survivor).checkOutput(0, "newest\n")
 	l.runCLI("workspace", "dev", "--where", survivor, "--", "sh", "-c", "echo $COLOR; cat notes").checkOutput(0, "teal", "mine", "!created")
+
+	id := l.getVolume("db").Volume.Definition.Id
+	hasDirectory := func() bool {
+		found, err := filepath.Glob(filepath.Join(lost.DataDir, "volumes", id+"*"))
+		l.Must(err)
+		return len(found) > 0
+	}
+	if !hasDirectory() {
+		t.Fatal("the lost node has no directory of the volume")
+	}
+	l.runCLI("volume", "rm", "db", "--yes").checkOutput(0)
+	l.Must(lost.Start())
+	wait.For(t, "the returning node to delete the removed volume", func() bool { return !hasDirectory() })
+	if listing := l.MustRun("volume", "ls", "-o", "json"); strings.Contains(listing, id) {
+		t.Errorf("the removed volume %s has returned with its node: %s", id, listing)
+	}
 }
 
 func TestVolumeBelongsToTheUserOfEachTask(t *testing.T) {
