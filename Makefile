@@ -48,7 +48,7 @@ build: $(CONSOLE)/dist/index.html ## build bin/llmos and the example jobs' progr
 
 # zig cross-compiles for older glibc versions and for arm64. The first release build installs it from PyPI.
 ZIG      := $(CACHE)/zig-0.17.1
-export NFPM := go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3
+export NFPM := go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2
 ARCHES   ?= amd64 arm64
 CLIENTS  ?= darwin/arm64 darwin/amd64 windows/amd64
 # An image for another architecture needs an emulator, so the default is this host's architecture.
@@ -94,7 +94,7 @@ $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle:
 	-$(call pip-install,cloudpickle,$(LLMOS_TEST_CLOUDPICKLE))
 
 # The tests of environment builds use uv. They are skipped if pip cannot install it.
-export LLMOS_TEST_UV := $(CACHE)/uv-0.13.15
+export LLMOS_TEST_UV := $(CACHE)/uv-0.14.1
 
 $(LLMOS_TEST_UV)/bin/uv:
 	-$(call pip-install,uv,$(LLMOS_TEST_UV))
@@ -155,8 +155,8 @@ properties: ## run the packages that have property tests, with DRAWS random case
 	@go test -count=1 -timeout 60m $(PROPERTIES) -rapid.checks=$(DRAWS)
 
 # The first check installs ruff and mypy from PyPI. --target needs no venv module and does not change the system's Python.
-RUFF := $(CACHE)/ruff-0.17.8
-MYPY := $(CACHE)/mypy-2.4.1
+RUFF := $(CACHE)/ruff-0.17.9
+MYPY := $(CACHE)/mypy-2.5.0
 
 $(RUFF)/bin/ruff:
 	$(call pip-install,ruff,$(RUFF))
@@ -211,15 +211,11 @@ compile-latest-release:
 compile-nfpm:
 	@$(FAST_BUILD) $(NFPM) --version >/dev/null
 
-# In Go 1.26, a target can fail when -fuzztime expires, although no input has failed (go.dev/issue/75804).
-# The fuzzer therefore stops on SIGINT instead. FUZZTIME is a number with one unit, such as 30s or 90m.
-STOP_FUZZING = timeout --foreground --preserve-status --signal INT $(FUZZTIME)
-
 fuzz: ## run every fuzz target for FUZZTIME each
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
 	  for target in $$(grep -oE '^func Fuzz[A-Za-z0-9_]+' $$file | cut -c6-); do \
 	    echo "== $$file $$target"; \
-	    go test ./$$(dirname $$file) -run '^$$' -fuzz "^$$target$$" -fuzzminimizetime 5s -exec '$(STOP_FUZZING)'; \
+	    go test ./$$(dirname $$file) -run '^$$' -fuzz "^$$target$$" -fuzzminimizetime 5s -fuzztime $(FUZZTIME); \
 	  done; done
 
 test-console: build ## test the web console in Chromium against real clusters and save screenshots (PICTURES=DIR)

@@ -38,7 +38,7 @@ jobs:
         command: ${{ fromJSON(needs.plan.outputs.commands) }}
     # The scripts install Debian packages, and the tests create namespaces and mounts as root.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -46,7 +46,7 @@ jobs:
           fetch-depth: 0 # the upgrade tests build earlier releases
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - name: Install the prerequisites
         run: |
           git config --system safe.directory '*'

@@ -38,7 +38,7 @@ class ProgramHook(BuildHookInterface):
 
     def build(self) -> str:
         if not shutil.which("go"):
-            sys.exit("cannot build llmos from source because Go is not installed; install Go 1.26 or later, or install llmos from a release wheel")
+            sys.exit("cannot build llmos from source because Go is not installed; install Go 1.27 or later, or install llmos from a release wheel")
         self.made = tempfile.mkdtemp(prefix="llmos-wheel-")
         subprocess.run([os.path.join(HERE, "tree"), self.made], check=True)
         return self.made
