@@ -18,8 +18,8 @@ func (s *Server) startBackups(ctx context.Context) {
 	caughtUp := make(chan struct{})
 	s.backups.CaughtUp = caughtUp
 	s.backups.Store = backup.Store{Location: s.cfg.BackupStore, ClusterID: s.dir.id.ClusterID, ServerID: s.ServerID()}
-	s.goBackground(func() { s.backups.Run(ctx, s.fsm.State) })
-	s.goBackground(func() {
+	s.background.Go(func() { s.backups.Run(ctx, s.fsm.State) })
+	s.background.Go(func() {
 		retry := backoff.New(readyPollInterval, maxCatchUpPollInterval)
 		for ctxtime.Sleep(ctx, retry.Next()) == nil {
 			if s.raft.CommitIndex() == 0 {

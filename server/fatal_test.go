@@ -213,7 +213,7 @@ func TestStuckBackgroundWorkDoesNotBlockFatalExit(t *testing.T) {
 	s := startSingleServer(t)
 	never := make(chan struct{})
 	defer close(never)
-	s.goBackground(func() { <-never })
+	s.background.Go(func() { <-never })
 	if err := s.raft.DB.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -46,8 +46,8 @@ func (s *Server) startGateway() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	s.stopGateway = func() { cancel(); <-done }
-	s.goBackground(func() { s.syncGatewayRoutes(ctx) })
-	s.goBackground(func() {
+	s.background.Go(func() { s.syncGatewayRoutes(ctx) })
+	s.background.Go(func() {
 		defer close(done)
 		if err := s.gateway.Run(ctx); err != nil {
 			s.log.Error("the gateway failed; this server no longer accepts requests to services", "err", err)

@@ -96,11 +96,9 @@ func (l *leadershipStatus) snapshot() (leading bool, changes uint64) {
 func (s *Server) monitorLeadership(ctx context.Context) {
 	l := &leadershipStatus{wake: make(chan struct{}, 1)}
 	var wg sync.WaitGroup
-	wg.Add(1)
-	go func() {
-		defer wg.Done()
+	wg.Go(func() {
 		l.consumeNotifications(ctx, s.leaderCh)
-	}()
+	})
 	defer wg.Wait()
 	var stop func()
 	handled := uint64(0)
@@ -180,7 +178,7 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	t.ctl = controller.New(config, t.lastState, 0)
 	s.reader.Enable(term)
 	s.leaderTerm.Store(t)
-	s.goBackground(func() { s.clock.MonitorSkew(ctx, s.peerServers(), s.log) })
+	s.background.Go(func() { s.clock.MonitorSkew(ctx, s.peerServers(), s.log) })
 	s.log.Info("this server is now the leader", "term", term, "index", t.lastState.Index())
 	calls := s.announceLeader(t)
 	calls.Go(func() {

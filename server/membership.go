@@ -250,9 +250,7 @@ func (m *membership) probePeers(ctx context.Context) {
 	for _, o := range members {
 		targets[o.ID] = o.Addr
 	}
-	for id, addr := range m.gossipAddrs {
-		targets[id] = addr
-	}
+	maps.Copy(targets, m.gossipAddrs)
 	for id := range m.health {
 		if _, ok := targets[id]; !ok {
 			delete(m.health, id)
@@ -318,9 +316,7 @@ func (m *membership) observeCluster() (autopilot.Observation, uint64, error) {
 	s.Members, index, err = m.server.raft.Members()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for id, addr := range m.gossipAddrs {
-		s.GossipAddrs[id] = addr
-	}
+	maps.Copy(s.GossipAddrs, m.gossipAddrs)
 	for id, w := range m.health {
 		if !w.since.IsZero() {
 			s.Health[id] = w.health()

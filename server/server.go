@@ -217,13 +217,13 @@ func (s *Server) startServices(context.Context) error {
 	pprofservice.RegisterService(s.grpc, profileTargetDialer(s.ServerID(), s.peerServers(), s.LocalState, s.AgentConn))
 	s.port.OnRejectedCertificate = s.auditRejectedCertificate
 	listener := s.port.Listener(transport.ProtoGRPC)
-	s.goBackground(func() {
+	s.background.Go(func() {
 		if err := s.grpc.Serve(listener); err != nil && ctx.Err() == nil {
 			s.failFatally(fmt.Errorf("cannot serve gRPC on %s: %w", s.addr, err))
 		}
 	})
 	webListener := s.port.Listener(transport.ProtoHTTP)
-	s.goBackground(func() { web.Serve(ctx, webListener, services, s, s.log) })
+	s.background.Go(func() { web.Serve(ctx, webListener, services, s, s.log) })
 	loops := []func(context.Context){
 		s.monitorLeadership,
 		s.members.run,
@@ -235,38 +235,29 @@ func (s *Server) startServices(context.Context) error {
 		s.signalReadyOnLeader,
 	}
 	for _, run := range loops {
-		s.goBackground(func() { run(ctx) })
+		s.background.Go(func() { run(ctx) })
 	}
 	s.startBackups(ctx)
 	own := s.port.Listener(transport.ProtoCallback)
-	s.goBackground(func() { s.reverseConns.Serve(own) })
+	s.background.Go(func() { s.reverseConns.Serve(own) })
 	relayed := s.port.Listener(transport.ProtoRelay)
-	s.goBackground(func() { transport.NewRelay(s.isOutboundOnly).Serve(relayed) })
-	s.goBackground(func() {
+	s.background.Go(func() { transport.NewRelay(s.isOutboundOnly).Serve(relayed) })
+	s.background.Go(func() {
 		transport.RunCertificateRenewal(ctx, s.dir.creds, s.renewOwnCertificate, func() error { return s.dir.SaveCredentials(s.dir.creds) }, s.log)
 	})
-	s.goBackground(func() {
+	s.background.Go(func() {
 		if err := s.port.Serve(); err != nil && ctx.Err() == nil {
 			s.failFatally(fmt.Errorf("cannot accept connections on %s: %w", s.addr, err))
 		}
 	})
 	if s.metricsListener != nil {
-		s.goBackground(func() { s.serveMetrics(ctx) })
+		s.background.Go(func() { s.serveMetrics(ctx) })
 	}
 	if s.gateway != nil {
 		s.startGateway()
 	}
 	s.log.Info("server started", "cluster", s.ClusterID(), "addr", s.addr, "dir", s.cfg.DataDir)
 	return nil
-}
-
-// goBackground runs f in a goroutine that Close waits for.
-func (s *Server) goBackground(f func()) {
-	s.background.Add(1)
-	go func() {
-		defer s.background.Done()
-		f()
-	}()
 }
 
 // signalReadyOnLeader closes s.ready once another server is known to be the leader or this server

@@ -53,14 +53,12 @@ func TestSharedPortRoutesConnectionsByProtocol(t *testing.T) {
 	creds := newMemberCredentials(t, authority, serverRole, "s-2")
 	var wg sync.WaitGroup
 	for i := range 30 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			alpn := memberProtocols[i%len(memberProtocols)]
 			if got, err := dialAndReadGreeting(p.Addr().String(), alpn, creds, serverRole); err != nil || got != alpn {
 				t.Errorf("dialing with protocol %s returned %q, %v, want a response from that protocol's listener", alpn, got, err)
 			}
-		}()
+		})
 	}
 	wg.Wait()
 }

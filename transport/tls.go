@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"llmos/proto/compat"
@@ -112,10 +113,8 @@ func verifyClient(creds *Credentials, offered *certificateSet, state tls.Connect
 			return err
 		}
 	}
-	for _, role := range roles {
-		if id.Role == role {
-			return nil
-		}
+	if slices.Contains(roles, id.Role) {
+		return nil
 	}
 	return fmt.Errorf("%s is not allowed to use the protocol %s", id, state.NegotiatedProtocol)
 }

@@ -231,8 +231,7 @@ func (p *proberState) recordResult(devices []*pb.Device, err error, log *slog.Lo
 		return
 	}
 	p.failures++
-	var unusable UnusableError
-	if errors.As(err, &unusable) {
+	if unusable, ok := errors.AsType[UnusableError](err); ok {
 		if p.reason != string(unusable) {
 			log.Warn("devices cannot accept new tasks", "prober", p.prober.Name(), "reason", string(unusable))
 		}

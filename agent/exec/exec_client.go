@@ -213,8 +213,7 @@ func (s *ExecSession) Close() {
 // StartErrorCode returns the exit code of an error from starting a command. If err carries no exit
 // code, ok is false.
 func StartErrorCode(err error) (code int, ok bool) {
-	var startErr *startError
-	if errors.As(err, &startErr) {
+	if startErr, ok := errors.AsType[*startError](err); ok {
 		return startErr.code, true
 	}
 	return 0, false

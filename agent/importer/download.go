@@ -227,8 +227,7 @@ func (r downloadRequest) send(req *http.Request) (*http.Response, error) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s", no).Hint("download the file yourself, and upload it with llmos data push")
 	}
 	if err != nil {
-		var urlErr *url.Error
-		if errors.As(err, &urlErr) {
+		if urlErr, ok := errors.AsType[*url.Error](err); ok {
 			err = urlErr.Err // drop the URL, which may contain a secret
 		}
 		return nil, retryableError{error: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("a node downloads the file, not your machine; check that the node can reach the URL")}

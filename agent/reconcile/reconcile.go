@@ -17,6 +17,7 @@ package reconcile
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -395,10 +396,8 @@ func (p *planner) startBlockedReason(a *pb.Assignment) string {
 // conflictingPort returns a port that is in both allocations, or 0 if there is none.
 func conflictingPort(a, b *pb.Allocation) int32 {
 	for _, x := range a.GetPorts() {
-		for _, y := range b.GetPorts() {
-			if x == y {
-				return x
-			}
+		if slices.Contains(b.GetPorts(), x) {
+			return x
 		}
 	}
 	return 0

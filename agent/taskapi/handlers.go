@@ -201,8 +201,7 @@ func (t *TaskSocket) beginLeaderRequest(ctx context.Context) (context.Context, c
 // readBody reads a request body of at most limit bytes.
 func readBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, error) {
 	text, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
-	var large *http.MaxBytesError
-	if errors.As(err, &large) {
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request body is larger than %d bytes", limit)
 	}
 	if err != nil {

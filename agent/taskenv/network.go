@@ -43,9 +43,7 @@ func (s Site) readTaskNetwork(a *pb.Assignment) taskNetwork {
 		return n
 	}
 	n.job = tasknet.ParseConf(text)
-	for name, value := range a.GetRole().GetEnv() {
-		n.job[name] = value
-	}
+	maps.Copy(n.job, a.GetRole().GetEnv())
 	return n
 }
 

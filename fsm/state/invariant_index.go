@@ -2,6 +2,7 @@ package state
 
 import (
 	"strconv"
+	"strings"
 
 	"llmos/fsm/btree"
 	pb "llmos/proto/llmos/v1"
@@ -82,13 +83,13 @@ func checkIdentities(c *invariantChecker) {
 	for j := range c.s.jobs.recordsWithPrefix(nil) {
 		name := JobName(j.Spec)
 		if j.Parent != "" {
-			_, number, _ := cutLast(j.Id, "_")
+			_, number, _ := strings.CutLast(j.Id, "_")
 			if n, err := strconv.ParseInt(number, 10, 32); err != nil || ChildJobID(j.Parent, int32(n)) != j.Id || n < 0 {
 				c.fail("the ID of job %s does not match its parent %q", j.Id, j.Parent)
 			}
 			continue
 		}
-		_, number, _ := cutLast(j.Id, "-")
+		_, number, _ := strings.CutLast(j.Id, "-")
 		n, err := strconv.ParseUint(number, 10, 64)
 		if err != nil || JobID(name, n) != j.Id {
 			c.fail("the ID of job %s does not match its name %q", j.Id, name)

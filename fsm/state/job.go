@@ -3,6 +3,7 @@ package state
 import (
 	"iter"
 	"strconv"
+	"strings"
 
 	"llmos/fsm/btree"
 	"llmos/fsm/stateversion"
@@ -127,7 +128,7 @@ func DependencyMatches(j *pb.Job, d *pb.Dependency, id string) bool {
 
 // parseChildName splits NAME_N into the parent job's name and the child number.
 func parseChildName(text string) (name string, n int32, ok bool) {
-	name, number, ok := cutLast(text, "_")
+	name, number, ok := strings.CutLast(text, "_")
 	if !ok {
 		return "", 0, false
 	}

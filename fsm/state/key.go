@@ -63,7 +63,7 @@ func taskKey(jobID string, epoch uint64, rank int32) []byte {
 
 // taskIDKey returns the table key for a task ID, or false if the ID is malformed.
 func taskIDKey(id string) ([]byte, bool) {
-	jobID, rest, ok := cutLast(id, ".e")
+	jobID, rest, ok := strings.CutLast(id, ".e")
 	if !ok {
 		return nil, false
 	}
@@ -84,14 +84,6 @@ func taskIDKey(id string) ([]byte, bool) {
 		return nil, false
 	}
 	return taskKey(jobID, epoch, int32(rank)), true
-}
-
-func cutLast(s, sep string) (before, after string, ok bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return "", "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }
 
 // submitOrderKey returns a key that sorts jobs in submission order.

@@ -73,7 +73,7 @@ const QueueSeparator = "/"
 
 // QueueParent returns the name of a queue's parent, or "" for a top-level queue.
 func QueueParent(name string) string {
-	parent, _, below := cutLast(name, QueueSeparator)
+	parent, _, below := strings.CutLast(name, QueueSeparator)
 	if !below {
 		return ""
 	}

@@ -273,11 +273,11 @@ func (r *logReader) progressMarker() (sum uint64) {
 // TaskEpoch returns the epoch in a task ID of the form <job>.e<epoch>.r<rank>, or 0 if the ID has
 // another form.
 func TaskEpoch(id string) uint64 {
-	head, _, ok := cutLast(id, ".r")
+	head, _, ok := strings.CutLast(id, ".r")
 	if !ok {
 		return 0
 	}
-	_, digits, ok := cutLast(head, ".e")
+	_, digits, ok := strings.CutLast(head, ".e")
 	if !ok {
 		return 0
 	}
@@ -286,12 +286,4 @@ func TaskEpoch(id string) uint64 {
 		return 0
 	}
 	return epoch
-}
-
-func cutLast(s, sep string) (before, after string, ok bool) {
-	i := strings.LastIndex(s, sep)
-	if i < 0 {
-		return s, "", false
-	}
-	return s[:i], s[i+len(sep):], true
 }

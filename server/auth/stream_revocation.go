@@ -63,8 +63,7 @@ func (p *Principal) CancelOnRevocation(ctx context.Context) (streamCtx context.C
 }
 
 func revocationCause(ctx context.Context) error {
-	var f *fault.Error
-	if errors.As(context.Cause(ctx), &f) {
+	if f, ok := errors.AsType[*fault.Error](context.Cause(ctx)); ok {
 		return f
 	}
 	return nil

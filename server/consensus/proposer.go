@@ -313,8 +313,7 @@ func (p *Proposer) Stop() {
 func (p *Proposer) Wait() { p.loops.Wait() }
 
 func unknownOutcomeError(cause error) error {
-	var f *fault.Error
-	if errors.As(cause, &f) { // drop the hint, which is meant for the operator
+	if f, ok := errors.AsType[*fault.Error](cause); ok { // drop the hint, which is meant for the operator
 		cause = errors.New(f.Fault.Message)
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "the outcome of the write is unknown: %w", cause).

@@ -92,8 +92,7 @@ func (c *clientConn) serve() {
 // rejectMalformedRequest sends an error response if err is an *http1.Error. Other errors mean that
 // the client is idle or disconnected, and get no response.
 func (c *clientConn) rejectMalformedRequest(err error) {
-	var bad *http1.Error
-	if errors.As(err, &bad) {
+	if bad, ok := errors.AsType[*http1.Error](err); ok {
 		c.req.Close = true
 		c.writeError(&openai.Error{Status: bad.Status, Type: openai.TypeInvalidRequest, Message: bad.Text})
 		c.drainBeforeClose()

@@ -142,8 +142,7 @@ func (ex *exchange) streamRequestBody(l *upstreamConn, head []byte) error {
 			n, end = ex.c.readBody(l.buf)
 		}
 		if end != nil && !errors.Is(end, io.EOF) {
-			var apiErr *openai.Error
-			if errors.As(end, &apiErr) {
+			if apiErr, ok := errors.AsType[*openai.Error](end); ok {
 				return apiErr
 			}
 			return errClientGone

@@ -57,8 +57,7 @@ func TestParsedSetsOfJobFilesMatchGoldenOutput(t *testing.T) {
 			files = append(files, f)
 		}
 		sorted, needs, err := SortByDependencies(files)
-		var set *FileError
-		if errors.As(err, &set) {
+		if set, ok := errors.AsType[*FileError](err); ok {
 			e := set.Err.Fault
 			return fmt.Sprintf("%s:%d: %s: %s [%s]\n", set.File, e.Line, e.Field, e.Message, e.Hint)
 		}

@@ -22,8 +22,7 @@ var rewrite = flag.Bool("rewrite", false, "update the golden files in testdata")
 // formatSpecOrErrors formats a spec as text, or formats its errors one per line as the CLI prints
 // them.
 func formatSpecOrErrors(spec *pb.JobSpec, err error) string {
-	var errs ErrorList
-	if errors.As(err, &errs) {
+	if errs, ok := errors.AsType[ErrorList](err); ok {
 		var b strings.Builder
 		for _, e := range errs {
 			f := e.Fault

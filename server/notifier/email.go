@@ -189,8 +189,7 @@ func writeMail(client *smtp.Client, mail []byte) error {
 
 // smtpError describes a failed step without the server's text, which can quote the login.
 func smtpError(step string, err error) error {
-	var reply *textproto.Error
-	if errors.As(err, &reply) {
+	if reply, ok := errors.AsType[*textproto.Error](err); ok {
 		return fmt.Errorf("the SMTP server rejected the %s with code %d", step, reply.Code)
 	}
 	return fmt.Errorf("cannot reach the SMTP server: %s", describeNetworkError(err))

@@ -66,8 +66,7 @@ func (p *Provider) ClientContext(ctx context.Context) context.Context {
 // discoveryError converts a discovery failure to a user-facing error.
 func (p *Provider) discoveryError(err error) error {
 	issuer := p.settings.GetIssuer()
-	var other *oidc.IssuerMismatchError
-	if errors.As(err, &other) {
+	if other, ok := errors.AsType[*oidc.IssuerMismatchError](err); ok {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s reports a different issuer URL, %s", issuer, SanitizeForTerminal(other.Discovered)).
 			Hint("ask an administrator to set provider.issuer in the access policy to the provider's exact issuer URL; to see the policy, run: llmos access show")
 	}
@@ -76,8 +75,7 @@ func (p *Provider) discoveryError(err error) error {
 	if errors.As(err, &netErr) {
 		f = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot reach the identity provider at %s: %s", issuer, SanitizeForTerminal(err.Error()))
 	}
-	var unknown x509.UnknownAuthorityError
-	if errors.As(err, &unknown) {
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return f.Hint("ask an administrator to set provider.ca in the access policy to the provider's CA certificate; to see the policy, run: llmos access show")
 	}
 	return f.Hint("try again; while the identity provider is down, administrators can log in with a token")

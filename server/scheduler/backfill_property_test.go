@@ -2,6 +2,7 @@ package scheduler_test
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
@@ -190,9 +191,7 @@ func (w *simulatedCluster) runUntilJobStarts(t *testing.T, rt *rapid.T, id strin
 func (w *simulatedCluster) cloneWithPending(keep func(scheduler.Job) bool) *simulatedCluster {
 	c := *w
 	c.nodes, c.pending, c.running = slices.Clone(w.nodes), nil, map[string]startedAttempt{}
-	for id, r := range w.running {
-		c.running[id] = r
-	}
+	maps.Copy(c.running, w.running)
 	for _, j := range w.pending {
 		if keep(j) {
 			c.pending = append(c.pending, j)

@@ -177,8 +177,7 @@ func findNullNumericColumn(text []byte) string {
 }
 
 func jsonLineError(name string, line int, err error) error {
-	var kind *json.UnmarshalTypeError
-	if errors.As(err, &kind) {
+	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		field := kind.Field[strings.LastIndex(kind.Field, ".")+1:] // omit the names of embedded structs
 		return invalidAtf(name, line, field, "%s cannot be a JSON %s", field, kind.Value).Hint("write numbers without quotes and strings with quotes")
 	}

@@ -55,8 +55,7 @@ func (a *apiRequest) readBody(w http.ResponseWriter) (status int, err error) {
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(readBodyTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, a.Body, maxBodyBytes))
 	_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
-	var large *http.MaxBytesError
-	if errors.As(err, &large) {
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return http.StatusRequestEntityTooLarge, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request body is larger than the limit of %d bytes", maxBodyBytes).
 			Hint("store large inputs in files that the tasks read")
 	} else if err != nil {

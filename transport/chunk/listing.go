@@ -305,8 +305,7 @@ func describePathError(at string, err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return &UnsupportedFileError{at, "does not exist", "check the path"}
 	}
-	var pathErr *fs.PathError
-	if errors.As(err, &pathErr) {
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		err = pathErr.Err
 	}
 	return &UnsupportedFileError{at, "cannot be read: " + err.Error(), "check the disk that stores the path"}

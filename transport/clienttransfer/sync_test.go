@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -94,9 +95,7 @@ func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 	for kind, more := range map[string]map[string]string{"listed": {}, "packed": {"latest": "-> sub"}} {
 		from, to := t.TempDir(), t.TempDir()
 		want := map[string]string{"large": large, "same": "same", "sub/new": "new", "changed": "after", "kind/file": "was a file"}
-		for name, text := range more {
-			want[name] = text
-		}
+		maps.Copy(want, more)
 		writeTree(t, from, want)
 		writeTree(t, to, map[string]string{"large": large[:2<<20] + "x" + large[2<<20+1:], "same": "same", "changed": "before", "kind": "file", "own": "mine", "sub/own": "mine"})
 		before, err := os.Stat(to)

@@ -275,8 +275,7 @@ func (m *failureMonitor) rootCause() *RankError {
 // The returned function stops watching ctx.
 func (m *failureMonitor) haltOnCancel(ctx context.Context) func() bool {
 	return context.AfterFunc(ctx, func() {
-		var known *RankError // the cancellation cause may name the rank at fault
-		if errors.As(context.Cause(ctx), &known) {
+		if known, ok := errors.AsType[*RankError](context.Cause(ctx)); ok {
 			m.reportFailure(failureReport{err: known, definitive: true})
 			return
 		}

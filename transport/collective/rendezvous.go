@@ -239,12 +239,10 @@ func (r *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, o
 // rank or the peers' configurations disagree. A rejection by an older attempt is temporary, because
 // that process will exit.
 func (r *rendezvous) isPermanentError(err error) bool {
-	var refused *RefusedError
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*RefusedError](err); ok {
 		return refused.Epoch >= r.cfg.Epoch
 	}
-	var key *WrongKeyError
-	if errors.As(err, &key) {
+	if key, ok := errors.AsType[*WrongKeyError](err); ok {
 		epoch, ok := key.peerEpoch()
 		return ok && epoch >= r.cfg.Epoch
 	}
@@ -267,11 +265,9 @@ func (r *rendezvous) acceptRanks(ctx context.Context, listener net.Listener, mis
 	ctx, cancel := context.WithCancel(ctx)
 	results := make(chan handshakeResult)
 	var all sync.WaitGroup
-	all.Add(1)
-	go func() {
-		defer all.Done()
+	all.Go(func() {
 		r.acceptLoop(ctx, listener, results)
-	}()
+	})
 	defer func() {
 		cancel()
 		listener.Close()

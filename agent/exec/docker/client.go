@@ -199,8 +199,7 @@ func (c *Client) send(ctx context.Context, method, path string, query url.Values
 func (c *Client) do(r *http.Request) (io.ReadCloser, error) {
 	resp, err := c.http.Do(r)
 	if err != nil {
-		var wrapped *url.Error
-		if errors.As(err, &wrapped) {
+		if wrapped, ok := errors.AsType[*url.Error](err); ok {
 			err = wrapped.Err // omit the URL, whose host is a placeholder
 		}
 		return nil, markUnreachable(err)

@@ -111,8 +111,7 @@ func Classify(err error) Class {
 	if err == nil {
 		return Class{}
 	}
-	var known *classifiedError
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[*classifiedError](err); ok {
 		return known.class
 	}
 	for _, e := range nodeErrnos {

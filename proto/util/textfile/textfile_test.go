@@ -105,9 +105,8 @@ func FuzzText(f *testing.F) {
 		if (err == nil) != (partErr == nil) || err == nil && !bytes.Equal(text, parts) {
 			t.Fatalf("Normalize() = %q, %v, want the result of reading byte by byte: %q, %v", text, err, parts, partErr)
 		}
-		var invalidErr *fault.Error
 		if err != nil {
-			if !errors.As(err, &invalidErr) {
+			if _, ok := errors.AsType[*fault.Error](err); !ok {
 				t.Fatalf("Normalize() returned %v, want a *fault.Error", err)
 			}
 			return

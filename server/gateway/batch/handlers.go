@@ -166,8 +166,7 @@ func (s *Server) deleteFile(owner, id string) error {
 // internalError logs an unexpected error and returns a generic 500 error for the client. An
 // *openai.Error is returned unchanged.
 func (s *Server) internalError(action string, err error) error {
-	var typedErr *openai.Error
-	if errors.As(err, &typedErr) {
+	if typedErr, ok := errors.AsType[*openai.Error](err); ok {
 		return typedErr
 	}
 	s.cfg.Log.Warn("Files or Batch API operation failed", "what", action, "err", err)

@@ -202,8 +202,7 @@ func (s *Server) commitResultFile(w *tempFile, id, action string, ttl time.Durat
 
 // toBatchErrors converts the error of a failed batch to the OpenAI format.
 func toBatchErrors(err error) (out []openai.BatchError) {
-	var lines *InputErrors
-	if errors.As(err, &lines) {
+	if lines, ok := errors.AsType[*InputErrors](err); ok {
 		for _, e := range lines.Lines {
 			out = append(out, openai.BatchError{Code: "invalid_request", Line: openai.NullableInt(e.Fault.Line), Message: e.Fault.Message})
 		}
@@ -213,8 +212,7 @@ func toBatchErrors(err error) (out []openai.BatchError) {
 		return out
 	}
 	one := openai.BatchError{Code: "batch_failed", Message: err.Error()}
-	var typedErr *fault.Error
-	if errors.As(err, &typedErr) {
+	if typedErr, ok := errors.AsType[*fault.Error](err); ok {
 		one.Message, one.Line = typedErr.Fault.Message, openai.NullableInt(typedErr.Fault.Line)
 		switch typedErr.Fault.Kind {
 		case pb.ErrorKind_ERROR_KIND_NOT_FOUND:

@@ -96,8 +96,7 @@ func readTable(path string, needed ...string) (*table, error) {
 		if errors.Is(err, io.EOF) {
 			return t, nil
 		}
-		var bad *csv.ParseError
-		if errors.As(err, &bad) {
+		if bad, ok := errors.AsType[*csv.ParseError](err); ok {
 			return nil, parseError(path, bad.Line, "", "each line is one row of comma-separated values", "unreadable row: %v", bad.Err)
 		} else if err != nil {
 			return nil, fmt.Errorf("reading %s: %w", path, err)

@@ -99,8 +99,7 @@ func runForOutput(ctx context.Context, cmd *exec.Cmd) (string, error) {
 		}
 	})()
 	out, err := cmd.Output()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return "", fmt.Errorf("%s: %w: %s", cmd, err, exit.Stderr)
 	}
 	return string(out), err

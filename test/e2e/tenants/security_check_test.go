@@ -57,8 +57,7 @@ func (c *tenantCluster) securityGaps() (gaps []*pb.SecurityFinding, ok bool) {
 }
 
 func exitCode(err error) int {
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exit.ExitCode()
 	}
 	return 0

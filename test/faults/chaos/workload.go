@@ -63,17 +63,13 @@ func newWorkload(c *client.Client, self, dir string, seed uint64) *workload {
 
 func (w *workload) start(ctx context.Context, n int) {
 	for i := range n {
-		w.wg.Add(1)
-		go func() {
-			defer w.wg.Done()
+		w.wg.Go(func() {
 			w.runClient(ctx, i, rand.New(rand.NewPCG(w.seed, uint64(100+i))))
-		}()
+		})
 	}
-	w.wg.Add(1)
-	go func() {
-		defer w.wg.Done()
+	w.wg.Go(func() {
 		w.runOperator(ctx, rand.New(rand.NewPCG(w.seed, 99)))
-	}()
+	})
 }
 
 func (w *workload) wait() { w.wg.Wait() }

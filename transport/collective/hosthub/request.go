@@ -172,8 +172,7 @@ type errorReply struct {
 }
 
 func newErrorReply(err error) errorReply {
-	var r *collective.RankError
-	if errors.As(err, &r) {
+	if r, ok := errors.AsType[*collective.RankError](err); ok {
 		return errorReply{Text: truncateMessage(err), Rank: r.Rank}
 	}
 	return errorReply{Text: truncateMessage(err), Rank: -1}

@@ -66,8 +66,7 @@ func (a *App) ReadInputFile(ctx context.Context, i InputFile) ([]byte, error) {
 	}
 	defer t.Close()
 	src, err := io.ReadAll(t)
-	var inputErr *fault.Error
-	if errors.As(err, &inputErr) {
+	if inputErr, ok := errors.AsType[*fault.Error](err); ok {
 		return nil, i.ContentError(inputErr)
 	}
 	return src, i.WrapReadError(err)

@@ -3,6 +3,7 @@ package clibase
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 
 	"llmos/proto/limits"
@@ -26,9 +27,7 @@ func ReplaceUserIDs[T any](ctx context.Context, s *Session, items []T, field fun
 		if err != nil {
 			break
 		}
-		for id, name := range resp.Names {
-			names[id] = name
-		}
+		maps.Copy(names, resp.Names)
 		for _, v := range resp.People { // older servers ignore NameIds and list users instead
 			names[v.GetPerson().GetId()] = v.GetPerson().GetName()
 		}

@@ -102,8 +102,7 @@ func readQueueFile(ctx context.Context, a *clibase.App, name string) ([]*pb.Queu
 		return nil, err
 	}
 	queues, err := jobspec.ParseQueues(name, src)
-	var errs jobspec.ErrorList
-	if errors.As(err, &errs) {
+	if errs, ok := errors.AsType[jobspec.ErrorList](err); ok {
 		return nil, &clibase.SpecErrors{File: name, Errs: errs, Consequence: from.Consequence}
 	}
 	return queues, err

@@ -236,8 +236,7 @@ func SpecFromCommandLine(a *clibase.App, set ChangedFlags, s *SpecFlags, command
 // ValidateSpec validates spec and returns the errors merged with the flag errors in errs. It
 // returns nil if there are no errors.
 func ValidateSpec(spec *pb.JobSpec, errs jobspec.ErrorList) error {
-	var more jobspec.ErrorList
-	if errors.As(jobspec.Validate(spec), &more) {
+	if more, ok := errors.AsType[jobspec.ErrorList](jobspec.Validate(spec)); ok {
 		errs = clibase.MergeSpecErrors(errs, more)
 	}
 	if len(errs) > 0 {

@@ -78,8 +78,7 @@ func LoadSubmission(a *clibase.App, cmd *cobra.Command, flags *SpecFlags, args [
 		files = append(files, f)
 	}
 	sorted, needs, err := jobspec.SortByDependencies(files)
-	var setErr *jobspec.FileError
-	if errors.As(err, &setErr) {
+	if setErr, ok := errors.AsType[*jobspec.FileError](err); ok {
 		return nil, &clibase.SpecErrors{File: setErr.File, Errs: jobspec.ErrorList{setErr.Err}}
 	}
 	if err != nil {
