@@ -18,6 +18,7 @@ import (
 const confinementCheckProgram = `import ctypes, mmap, multiprocessing, os, socket, subprocess, threading, time
 libc = ctypes.CDLL(None, use_errno=True)
 PTRACE_ATTACH, PTRACE_DETACH, CLONE_NEWUSER = 16, 17, 0x10000000
+PIDFD_OPEN, PIDFD_GETFD = 434, 438 # some builds of Python lack os.pidfd_open
 def tell(what, ok): print(what, "works" if ok else os.strerror(ctypes.get_errno()), flush=True)
 
 seen = []
@@ -31,7 +32,7 @@ child = os.fork()
 if child == 0: time.sleep(600)
 there, here = Vector(ctypes.addressof(secret), 8), Vector(ctypes.addressof(copy), 8)
 tell("another's memory", libc.process_vm_readv(child, ctypes.byref(here), 1, ctypes.byref(there), 1, 0) == 8 and copy.value == b"weights")
-fd = libc.syscall(438, os.pidfd_open(child), 1, 0) # pidfd_getfd
+fd = libc.syscall(PIDFD_GETFD, libc.syscall(PIDFD_OPEN, child, 0), 1, 0)
 tell("another's file", fd >= 0)
 tell("a debugger", libc.ptrace(PTRACE_ATTACH, child, None, None) == 0 and os.waitpid(child, 0)[0] == child and libc.ptrace(PTRACE_DETACH, child, None, None) == 0)
 os.kill(child, 9); os.waitpid(child, 0)

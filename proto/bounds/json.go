@@ -70,12 +70,15 @@ func (c *jsonChecker) checkField(f *field, depth int) *violation {
 		element = f.message.fields[f.desc.MapValue().Number()].message
 	}
 	count := 0
-	for ; c.more(); count++ {
+	for c.more() {
 		if f.desc.IsMap() {
 			c.next() // the key
 		}
 		if v := c.checkValue(element, depth); v != nil {
 			return v.within(fmt.Sprintf("%s[%d]", f.name, count))
+		}
+		if !c.isInvalid { // More also returns true before a syntax error
+			count++
 		}
 	}
 	c.next()

@@ -98,8 +98,8 @@ func findMountUnder(table, dir string) string {
 	return ""
 }
 
-// ParseMounts parses the contents of a /proc/PID/mountinfo file. It skips malformed, truncated and
-// overlong lines, so that one such line does not hide the other mounts.
+// ParseMounts parses the contents of a /proc/PID/mountinfo file. It skips malformed and truncated
+// lines, so that one such line does not hide the other mounts.
 func ParseMounts(table string) []*mountinfo.Info {
 	if mounts, err := mountinfo.GetMountsFromReader(strings.NewReader(table), nil); err == nil {
 		return mounts

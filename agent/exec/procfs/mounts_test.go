@@ -65,7 +65,7 @@ func TestMountTableIsParsedIntoMountPoints(t *testing.T) {
 		{"escaped path", `23 22 0:40 / /my\040set rw - tmpfs tmpfs rw`, []string{"/my set"}},
 		{"malformed line", root + "invalid\n" + data, []string{"/", "/data"}},
 		{"truncated table", root + data[:20], []string{"/"}},
-		{"overlong line", "24 22 0:41 / /o rw - overlay overlay " + strings.Repeat("x", 1<<16) + "\n" + data, []string{"/data"}},
+		{"long line", "24 22 0:41 / /o rw - overlay overlay " + strings.Repeat("x", 1<<16) + "\n" + data, []string{"/o", "/data"}},
 	} {
 		var got []string
 		for _, m := range ParseMounts(tt.table) {
