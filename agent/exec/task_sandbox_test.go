@@ -98,7 +98,7 @@ func (h sandboxHost) execInTask(dir string, command ...string) (output string) {
 
 // targetProgram creates a file and two sockets, and prints the arguments for accessProgram.
 const targetProgram = `import ctypes, os, signal, socket, sys
-data, fd = ctypes.create_string_buffer(b"weights"), os.memfd_create("tensor")
+data, fd = ctypes.create_string_buffer(b"weights"), ctypes.CDLL(None).memfd_create(b"tensor", 0)
 file = sys.argv[1] + "/file"
 open(file, "w").close()
 listeners = [socket.create_server(a, family=socket.AF_UNIX) for a in (os.environ["TMPDIR"] + "/sock", "\0llmos-test-%d" % os.getpid())]
@@ -123,7 +123,7 @@ def trace():
 for name, access in dict(
     read=lambda: open(file), write=lambda: open(file, "a"), chmod=lambda: os.chmod(file, 0o600),
     root=lambda: open(f"/proc/{pid}/root{file}"), signal=lambda: os.kill(pid, signal.SIGCONT), memory=memory, trace=trace,
-    getfd=lambda: check(libc.syscall(438, os.pidfd_open(pid), fd, 0)), procfd=lambda: open(f"/proc/{pid}/fd/{fd}"),
+    getfd=lambda: check(libc.syscall(438, libc.syscall(434, pid, 0), fd, 0)), procfd=lambda: open(f"/proc/{pid}/fd/{fd}"),
     socket=lambda: socket.socket(socket.AF_UNIX).connect(temp + "/sock"),
     tmpdir=lambda: socket.socket(socket.AF_UNIX).connect(os.environ["TMPDIR"] + "/sock"),
     abstract=lambda: socket.socket(socket.AF_UNIX).connect("\0llmos-test-%d" % pid),

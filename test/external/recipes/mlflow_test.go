@@ -224,7 +224,7 @@ func TestMLflowDatabaseSurvivesPowerCutDuringWrites(t *testing.T) {
 	}
 	host.KillHost()
 	s.Must(rig.DiscardUnsyncedWrites(host.DataDir))
-	<-failed
+	t.Logf("the power cut ended the requests: %v", <-failed)
 	s.Must(host.StartAfterReboot())
 
 	served := s.listRuns()

@@ -28,6 +28,7 @@ SYSCALLS = {  # numbers on x86-64 and arm64
     "get_mempolicy": (239, 236),
     "set_mempolicy": (238, 237),
     "mbind": (237, 235),
+    "memfd_create": (319, 279),
     "pidfd_open": (434, 434),
     "pidfd_getfd": (438, 438),
 }
@@ -138,7 +139,8 @@ def peer_socket() -> str:
 
 def offer(_: list[str]) -> None:
     libc.prctl(PR_SET_PTRACER, ctypes.c_long(-1), 0, 0, 0)  # The Yama module requires this consent.
-    fd = os.memfd_create("tensor")
+    name = ctypes.create_string_buffer(b"tensor")
+    fd = syscall("memfd_create", ctypes.addressof(name), 0)  # Some builds of Python lack os.memfd_create.
     os.write(fd, b"weights")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(peer_socket())

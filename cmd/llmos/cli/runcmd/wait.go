@@ -173,7 +173,8 @@ func waitForJob(ctx context.Context, a *clibase.App, s *clibase.Session, job str
 	n := &jobStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer()}
 	w := &jobWaiter{StatusPrinter: clibase.StatusPrinter{A: a, Formatter: n, UseStatusLine: a.ErrTTY && !follow}, status: n}
 	a.Eprintf("%s\n", job)
-	logs := make(chan error, 1)
+	var logErr error
+	logsDone := make(chan struct{})
 	logCtx, stopLogs := context.WithCancel(ctx)
 	defer stopLogs()
 	if follow {
@@ -182,24 +183,27 @@ func waitForJob(ctx context.Context, a *clibase.App, s *clibase.Session, job str
 			to.Out, to.OutTTY = a.ErrOut, a.ErrTTY
 		}
 		w.Log = logscmd.NewLogView(&to, labels, true, false)
-		go func() { logs <- logscmd.FollowJobLogs(logCtx, a, s, job, w.Log) }()
+		go func() {
+			defer close(logsDone)
+			logErr = logscmd.FollowJobLogs(logCtx, a, s, job, w.Log)
+		}()
 	} else {
-		logs <- nil
+		close(logsDone)
 	}
 	stopDrawing := w.StartRedrawLoop()
 	err := s.WatchJob(ctx, job, func(v *pb.JobView) error { w.Update(v); return nil })
 	stopDrawing()
 	if ctx.Err() != nil {
-		<-logs
+		<-logsDone
 		return w.reportDetached(job)
 	}
 	if err != nil {
 		return s.DiagnoseError(err)
 	}
 	select {
-	case err := <-logs:
-		if err != nil {
-			a.Eprintf("llmos: cannot read some of the job's output: %v\n", err)
+	case <-logsDone:
+		if logErr != nil {
+			a.Eprintf("llmos: cannot read some of the job's output: %v\n", logErr)
 		}
 	case <-time.After(logDrainTimeout):
 		a.Eprintf("llmos: timed out waiting for the rest of the output; to see the full output, run: llmos logs %s\n", job)
