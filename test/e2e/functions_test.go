@@ -167,7 +167,7 @@ import llmos
 def outer():
     import llmos
     def inner(x):
-        return 12 // x
+        return 12 / x
     values = llmos.map(inner, [3, 0, 6])
     command = llmos.run(["sh", "-c", "echo from the command"])
     command.wait(60)
@@ -205,7 +205,7 @@ func TestFunctionJobCanSubmitNestedFunctions(t *testing.T) {
 	python := pythonWithCloudpickle(t)
 	c := startCluster(t, 1, 1, "")
 	out, err := runPythonClient(c.Ctx, t, c, python, nestedSubmitProgram)
-	const want = "(4, \"ZeroDivisionError('integer division or modulo by zero')\", 512000, 'from the command\\n')\n"
+	const want = "(4.0, \"ZeroDivisionError('division by zero')\", 512000, 'from the command\\n')\n"
 	if err != nil || out != want {
 		t.Fatalf("the Python program returned error %v and printed\n%s\nwant\n%s", err, out, want)
 	}

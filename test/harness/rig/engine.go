@@ -421,6 +421,10 @@ func cLibraryFiles() (files []string, err error) {
 		if strings.HasPrefix(word, "/") {
 			files = append(files, word)
 		}
+		// Go links with this part of glibc. Only a linker that defaults to --as-needed omits it.
+		if dir, ok := strings.CutSuffix(word, "/libc.so.6"); ok {
+			files = append(files, dir+"/libresolv.so.2")
+		}
 	}
 	return files, nil
 }
