@@ -48,7 +48,7 @@ build: $(CONSOLE)/dist/index.html ## build bin/llmos and the example jobs' progr
 
 # zig cross-compiles for older glibc versions and for arm64. The first release build installs it from PyPI.
 ZIG      := $(CACHE)/zig-0.17.1
-export NFPM := go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2
+export NFPM := go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
 ARCHES   ?= amd64 arm64
 CLIENTS  ?= darwin/arm64 darwin/amd64 windows/amd64
 # An image for another architecture needs an emulator, so the default is this host's architecture.

@@ -18,9 +18,9 @@ cd "$(dirname "$0")/../.."
 
 install_dir=${XDG_CACHE_HOME:-$HOME/.cache}/llmos/engines
 engine=xllamacpp==2026.10.11549      # llama.cpp and its HTTP server, as a Python package
-converter="gguf==0.19.0 huggingface_hub==2.8.0"   # download the model and convert it to GGUF
-python_client=openai==3.69.1
-node_client=openai@7.74.1
+converter="gguf==0.19.0 huggingface_hub==2.10.0"   # download the model and convert it to GGUF
+python_client=openai==3.80.0
+node_client=openai@7.83.0
 langchain=langchain-openai==1.8.11
 
 # install_once NAME VERSION COMMAND... runs COMMAND, unless VERSION is already installed under NAME.

@@ -4,11 +4,11 @@
 # When: after changes to cmd/llmos/taskattach or agent/taskapi
 
 # The first run installs Jupyter from PyPI.
-NOTEBOOK := $(CACHE)/jupyterlab-4.7.0
+NOTEBOOK := $(CACHE)/jupyterlab-4.7.1
 
 $(NOTEBOOK)/ready:
 	rm -rf $(NOTEBOOK) && python3 -m venv $(NOTEBOOK)
-	$(NOTEBOOK)/bin/pip install -q --disable-pip-version-check jupyterlab==4.7.0 jupyter_server==2.21.3 ipykernel==7.4.0 websocket-client==1.9.2 cloudpickle==3.1.3
+	$(NOTEBOOK)/bin/pip install -q --disable-pip-version-check jupyterlab==4.7.1 jupyter_server==2.21.3 ipykernel==7.4.0 websocket-client==1.9.2 cloudpickle==3.1.3
 	touch $@
 
 run: programs $(NOTEBOOK)/ready

@@ -3,13 +3,14 @@
 #
 # Installs the engine's own wheel so that the engine runs on a CPU, for make e2e-vllm and make e2e-sglang.
 # The wheels have no CPU kernels, so kernels/ supplies replacements in plain PyTorch. Nothing is compiled.
-# Each engine takes about 7 GB, most of which both engines share. Needs Python 3.11.
+# Each engine takes about 7 GB, most of which both engines share.
+# SGLang 1.0 has no wheel for Python 3.14, so the script uses 3.11.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 engine=${1:?usage: install.sh vllm|sglang DIRECTORY} venv=$(realpath -m "${2:?usage: install.sh vllm|sglang DIRECTORY}")
 [ -f "$venv/reference.json" ] && exit
 export UV_SYSTEM_CERTS=1 DO_NOT_TRACK=1 HF_HUB_DISABLE_TELEMETRY=1
-python3 -m venv "$venv"
+python3.11 -m venv "$venv"
 "$venv/bin/pip" -q --disable-pip-version-check install uv
 site=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 install() { "$venv/bin/uv" pip install -q -p "$venv" "$@"; }
