@@ -61,6 +61,10 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python
+        run: |
+          micromamba create -y -q -p /opt/llmos-python -c conda-forge "python=$(cat .python-version)" pip
+          echo /opt/llmos-python/bin >>"$GITHUB_PATH"
       - run: $COMMAND
         env:
           COMMAND: ${{ matrix.command }}

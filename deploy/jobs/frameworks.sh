@@ -7,7 +7,7 @@
 # The script installs:
 #
 #   - PyTorch, Open MPI, mpi4py and the espeak-ng speech synthesizer from Debian
-#   - TensorFlow, JAX for CPUs, Accelerate and Transformers from PyPI
+#   - TensorFlow, JAX for CPUs, Accelerate and Transformers from PyPI; TensorFlow needs python3.14
 #   - the data sets of the examples, which come from those packages
 #   - the llmos Python SDK
 #
@@ -71,7 +71,7 @@ fi
 if [ "$(cat "$install_dir/wheels.stamp" 2>/dev/null)" != "$stamp" ]; then
   echo "frameworks: pip install ${wheels[*]}"
   rm -rf "$install_dir/wheels"
-  python3 -m venv "$install_dir/wheels"
+  python3.14 -m venv "$install_dir/wheels" # TensorFlow has no build for Python 3.15
   "$install_dir/wheels/bin/pip" install -q --disable-pip-version-check --no-compile "${wheels[@]}"
   mkdir -p "$install_dir/data"
   "$install_dir/wheels/bin/python" deploy/jobs/recommendation/ratings.py "$install_dir/data/movielens.npz"
