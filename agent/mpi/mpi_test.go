@@ -191,6 +191,32 @@ func TestExplicitMPIRunLogsEachRankToOwnTask(t *testing.T) {
 	}
 }
 
+// TestDaemonRunsWithRequestOfAnyLength sends requests that end where the JSON decoder's buffer ends.
+// The decoder then leaves the request's newline in the connection.
+func TestDaemonRunsWithRequestOfAnyLength(t *testing.T) {
+	lengths := []int{64, 128, 256, 512, 1024, 1536}
+	script := "#!/bin/sh\n"
+	for i, length := range lengths {
+		command := fmt.Sprintf("%-*s", length-len(`{"command":""}`), "sh -c 'echo started'")
+		script += fmt.Sprintf("$OMPI_MCA_plm_rsh_agent rank%d %q &\n", i+1, command)
+	}
+	mpirun := filepath.Join(t.TempDir(), "mpirun")
+	if err := os.WriteFile(mpirun, []byte(script+"wait\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	g := startGang(t, len(lengths)+1, -1, mpirun)
+	for i, length := range lengths {
+		code := g.waitForExitCode(i + 1)
+		if log := g.readLog(i + 1); code != 0 || log != "started\n" {
+			t.Errorf("with a request of %d bytes, the task exited with code %d and printed %q, want code 0 and %q",
+				length, code, log, "started\n")
+		}
+	}
+	if code := g.waitForExitCode(0); code != 0 {
+		t.Errorf("rank 0 exited with code %d, want 0; output: %s", code, g.readLog(0))
+	}
+}
+
 // TestTasksUnusedByMPIRunExitSuccessfully runs mpirun from a shell, with fewer ranks than the job
 // has tasks. The unused tasks must exit too.
 func TestTasksUnusedByMPIRunExitSuccessfully(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -287,9 +288,8 @@ func (t *taskRunner) runDaemon(r *incomingLaunch) (int, error) {
 	defer r.conn.Close()
 	lost := make(chan struct{})
 	go func() {
-		var one [1]byte
-		// No more data is expected, so this returns when the connection closes.
-		_, _ = r.conn.Read(one[:])
+		// The decoder may have left the request's newline unread, so read until the connection ends.
+		_, _ = io.Copy(io.Discard, r.conn)
 		close(lost)
 	}()
 	cmd := exec.Command("/bin/sh", "-c", r.Command)
