@@ -39,6 +39,7 @@ type faultRun struct {
 	id          string
 	upgrade     string // path of the upgraded binary
 	leakChecker *rig.LeakChecker
+	pacer       *pacer
 	firstLog    string // log of the first attempt
 
 	views    chan *pb.JobView // holds the latest view of the job
@@ -54,12 +55,14 @@ func (e example) submit(ctx context.Context, t *testing.T, c *rig.Cluster) *faul
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cl.Close() })
-	answer, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: e.jobSpec(t)})
+	spec := e.jobSpec(t)
+	pacer := newPacer(t, spec)
+	answer, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: t.Name(), Spec: spec})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := &faultRun{ctx: ctx, t: t, c: c, cl: cl, example: e, id: answer.JobId, leakChecker: c.NewLeakChecker(answer.JobId),
-		views: make(chan *pb.JobView, 1), watchErr: make(chan error, 1)}
+		pacer: pacer, views: make(chan *pb.JobView, 1), watchErr: make(chan error, 1)}
 	ctx, cancel := context.WithCancel(ctx)
 	t.Cleanup(cancel)
 	go func() {
@@ -125,7 +128,9 @@ func (s *faultRun) injectFailures() {
 	})
 
 	s.waitForReplicatedCheckpoint(1)
+	s.pacer.allowPercent(10) // the job trains during the failure
 	s.killProgram(s.jobView().GetTasks()[killRank].GetId())
+	s.pacer.allowPercent(20) // the second attempt saves a checkpoint
 	s.waitForView("second attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 2 && latestStepOfRank0(v) > 0 })
 	if want := fmt.Sprintf("rank %d (exited with code|was killed by signal) ", killRank); !regexp.MustCompile(want).MatchString(s.eventMessages()) {
 		s.t.Errorf("the job's events have no match for %q: %s", want, s.eventMessages())
@@ -136,6 +141,7 @@ func (s *faultRun) injectFailures() {
 	s.waitForReplicatedCheckpoint(2)
 	lost := s.agentOfRank(0)
 	s.t.Logf("the host of rank 0 is lost at step %d", latestStepOfRank0(s.jobView()))
+	s.pacer.allowPercent(10) // the job trains during the failure
 	lost.KillHost()
 	s.waitForView("third attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == lastAttempt && latestStepOfRank0(v) > 0 })
 	s.recordCgroups()
@@ -144,6 +150,7 @@ func (s *faultRun) injectFailures() {
 			s.t.Errorf("rank %d was placed on the lost host, want another host", task.GetRank())
 		}
 	}
+	s.pacer.allowFinish()
 	s.waitForView("end", func(v *pb.JobView) bool { return client.Finished(v.GetJob().GetState()) })
 	if job := s.jobView().GetJob(); job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED || job.GetEpoch() != lastAttempt {
 		s.t.Fatalf("the job ended as %v in attempt %d (%s), want success in attempt 3\n%s", job.GetState(), job.GetEpoch(), job.GetReason(), s.attemptLog(int(job.GetEpoch())))
@@ -163,12 +170,14 @@ func (s *faultRun) injectFailures() {
 func (s *faultRun) checkJobUnaffectedByFault(what string, rank int, inject func(*rig.Process)) {
 	s.t.Helper()
 	before := s.tasksByPID()
+	s.pacer.allowPercent(10) // the job trains during the fault
 	inject(s.agentOfRank(rank))
 	now, err := pb.NewClusterServiceClient(s.cl).GetJob(s.ctx, &pb.GetJobRequest{JobId: s.id})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	at := latestStepOfRank(now, rank)
+	s.pacer.allowPercent(10)
 	s.waitForView("step after "+what, func(v *pb.JobView) bool {
 		return latestStepOfRank(v, rank) >= at+progressSteps || v.GetJob().GetEpoch() > 1
 	})
@@ -199,7 +208,7 @@ func (s *faultRun) waitForUpgradedVersion(a *rig.Process) {
 }
 
 // waitForReplicatedCheckpoint waits until a checkpoint of the given attempt is fully replicated on
-// two nodes.
+// two nodes. It polls, because a job that waits for its pacer sends no new views.
 func (s *faultRun) waitForReplicatedCheckpoint(epoch uint64) {
 	s.t.Helper()
 	safe := func(v *pb.CheckpointView) bool {
@@ -207,7 +216,7 @@ func (s *faultRun) waitForReplicatedCheckpoint(epoch uint64) {
 			!slices.ContainsFunc(v.Ranks, func(c *pb.Checkpoint) bool { return len(c.NodeIds) < 2 })
 	}
 	api := pb.NewClusterServiceClient(s.cl)
-	s.waitForView("checkpoint with a copy", func(v *pb.JobView) bool {
+	wait.For(s.t, fmt.Sprintf("a checkpoint of attempt %d with a copy", epoch), func() bool {
 		list, err := api.ListCheckpoints(s.ctx, &pb.ListCheckpointsRequest{JobId: s.id})
 		return err == nil && slices.ContainsFunc(list.GetCheckpoints(), safe)
 	})
