@@ -177,7 +177,7 @@ func (s *faultRun) checkJobUnaffectedByFault(what string, rank int, inject func(
 		s.t.Fatal(err)
 	}
 	at := latestStepOfRank(now, rank)
-	s.pacer.allowPercent(10)
+	s.pacer.allowPercent(10) // the new agent needs further steps to report
 	s.waitForView("step after "+what, func(v *pb.JobView) bool {
 		return latestStepOfRank(v, rank) >= at+progressSteps || v.GetJob().GetEpoch() > 1
 	})

@@ -11,7 +11,7 @@ import (
 )
 
 // pacer limits how far a job trains, so that the job cannot finish before the test has injected
-// its failures. Every example saves a checkpoint at least once in 10% of its steps.
+// its failures. An example's checkpoints must be at most 10% of its steps apart.
 type pacer struct {
 	t         *testing.T
 	limitFile string
