@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"bytes"
 	"context"
 	"time"
 
@@ -14,8 +15,31 @@ import (
 type saveSchedule struct {
 	startedAt time.Time // of the last attempt, or when the task got the directory
 	endedAt   time.Time
-	request   uint64 // the last request that the node has answered
+	digest    []byte    // of the files that the last attempt found
+	copiedAt  time.Time // when those files had their copies; zero until then
+	request   uint64    // the last request that the node has answered
 	timer     *time.Timer
+}
+
+// noteCopies records the time at which the files of the last attempt have their copies.
+func (s *saveSchedule) noteCopies(order *pb.VolumeOrder, now time.Time) {
+	if s.copiedAt.IsZero() && order.HasCopies && bytes.Equal(order.ManifestSha256, s.digest) {
+		s.copiedAt = now
+	}
+}
+
+// dueAt returns the start of the next attempt. The loss of the node must cost at most one interval, so the next
+// version needs its copies before the last version is one interval old. The attempt therefore starts early,
+// by twice the time that the last one needed.
+func (s *saveSchedule) dueAt(interval time.Duration) time.Time {
+	lead := interval / 2
+	if !s.copiedAt.IsZero() {
+		needed := s.copiedAt.Sub(s.startedAt)
+		lead = min(max(2*needed, interval/5), lead)
+	}
+	// A volume whose versions take longer than the interval still gets a break.
+	busy := s.endedAt.Sub(s.startedAt)
+	return s.startedAt.Add(max(interval-lead, busy+interval/2))
 }
 
 // scheduleSave starts the first interval of a task.
@@ -43,9 +67,8 @@ func (m *Manager) dueSave(order *pb.VolumeOrder) *saveSchedule {
 		m.saves[id] = &saveSchedule{}
 	}
 	s := m.saves[id]
-	interval := time.Duration(order.SaveIntervalMs) * time.Millisecond
-	// A volume whose versions take longer than the interval still gets a break.
-	wait := max(time.Until(s.startedAt.Add(interval)), time.Until(s.endedAt.Add(interval/2)))
+	s.noteCopies(order, time.Now())
+	wait := time.Until(s.dueAt(time.Duration(order.SaveIntervalMs) * time.Millisecond))
 	if wait <= 0 || order.SaveRequest != 0 && order.SaveRequest != s.request {
 		return s
 	}
@@ -65,7 +88,9 @@ func (m *Manager) saveIfDue(ctx context.Context, d *directory, orders *pb.Volume
 	}
 	schedule.startedAt = time.Now()
 	schedule.request = order.SaveRequest
-	err := m.withStoreSlot(ctx, func() error { return m.save(ctx, d, orders) })
+	schedule.digest = nil
+	schedule.copiedAt = time.Time{}
+	err := m.withStoreSlot(ctx, func() error { return m.save(ctx, d, orders, schedule) })
 	schedule.endedAt = time.Now()
 	if m.endOfTask(d.record.TaskID) == nil || ctx.Err() != nil { // the end of the lease stores the files
 		return nil
@@ -77,7 +102,7 @@ func (m *Manager) saveIfDue(ctx context.Context, d *directory, orders *pb.Volume
 	return err
 }
 
-func (m *Manager) save(ctx context.Context, d *directory, orders *pb.VolumeOrders) error {
+func (m *Manager) save(ctx context.Context, d *directory, orders *pb.VolumeOrders, schedule *saveSchedule) error {
 	var paused time.Duration
 	files, err := d.storeInUse(ctx, m.content.Store.Store, func(ctx context.Context, do func(context.Context) error) error {
 		defer func(start time.Time) { paused += time.Since(start) }(time.Now())
@@ -88,6 +113,7 @@ func (m *Manager) save(ctx context.Context, d *directory, orders *pb.VolumeOrder
 	}
 	digest := files.manifest.Digest()
 	defer m.content.Store.Unpin(digest)
+	schedule.digest = digest[:]
 	if !IsNews(FindOrder(orders, d.record.Definition.GetId()), digest[:]) {
 		return nil
 	}

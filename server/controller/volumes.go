@@ -219,7 +219,9 @@ func (c *Controller) buildVolumeOrder(v *pb.Volume) *pb.VolumeOrder {
 			order.SaveRequest = v.SavesRequested
 		}
 		if current := state.VolumeVersion(c.st, v, v.Version); slices.Contains(current.GetNodeIds(), v.NodeId) {
+			protected, _ := state.ProtectedVolumeVersion(c.st, v)
 			order.ManifestSha256 = current.ManifestSha256
+			order.HasCopies = protected.GetVersion() == v.Version
 		}
 	}
 	return order

@@ -173,7 +173,7 @@ type Volume struct {
 	// The spec of the last job that used the volume as its home directory. Returned only to that job's owner.
 	Workspace      *JobSpec `protobuf:"bytes,11,opt,name=workspace,proto3" json:"workspace,omitempty"`
 	LastVersion    uint64   `protobuf:"varint,12,opt,name=last_version,json=lastVersion,proto3" json:"last_version,omitempty"`            // The highest number that a version has had.
-	SaveIntervalMs int64    `protobuf:"varint,13,opt,name=save_interval_ms,json=saveIntervalMs,proto3" json:"save_interval_ms,omitempty"` // Time between versions while a task runs. 0 means 5 minutes.
+	SaveIntervalMs int64    `protobuf:"varint,13,opt,name=save_interval_ms,json=saveIntervalMs,proto3" json:"save_interval_ms,omitempty"` // Longest time between versions while a task runs. 0 means 5 minutes.
 	SavesRequested uint64   `protobuf:"varint,14,opt,name=saves_requested,json=savesRequested,proto3" json:"saves_requested,omitempty"`   // Number of the latest request for a version.
 	SavesAnswered  uint64   `protobuf:"varint,15,opt,name=saves_answered,json=savesAnswered,proto3" json:"saves_answered,omitempty"`      // The latest request that has led to a version or to save_error.
 	// Why the node could not take a version while a task ran, or could not repair the current version.
@@ -1097,6 +1097,7 @@ type VolumeOrder struct {
 	ManifestSha256 []byte `protobuf:"bytes,7,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`    // The current version, if the servers list the node as a holder.
 	LastError      string `protobuf:"bytes,8,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`                   // The failure that the servers have recorded. The node need not repeat it.
 	NeedsRepair    bool   `protobuf:"varint,9,opt,name=needs_repair,json=needsRepair,proto3" json:"needs_repair,omitempty"`            // See Volume.needs_repair.
+	HasCopies      bool   `protobuf:"varint,10,opt,name=has_copies,json=hasCopies,proto3" json:"has_copies,omitempty"`                 // With manifest_sha256: that version is clean and has its copies.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1190,6 +1191,13 @@ func (x *VolumeOrder) GetLastError() string {
 func (x *VolumeOrder) GetNeedsRepair() bool {
 	if x != nil {
 		return x.NeedsRepair
+	}
+	return false
+}
+
+func (x *VolumeOrder) GetHasCopies() bool {
+	if x != nil {
+		return x.HasCopies
 	}
 	return false
 }
@@ -2039,7 +2047,7 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12-\n" +
 	"\x06orders\x18\x03 \x03(\v2\x15.llmos.v1.VolumeOrderR\x06orders\x12!\n" +
-	"\fwants_offers\x18\x04 \x01(\bR\vwantsOffers\"\xe5\x02\n" +
+	"\fwants_offers\x18\x04 \x01(\bR\vwantsOffers\"\x84\x03\n" +
 	"\vVolumeOrder\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -2052,7 +2060,10 @@ const file_llmos_v1_volume_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\a \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"last_error\x18\b \x01(\tR\tlastError\x12!\n" +
-	"\fneeds_repair\x18\t \x01(\bR\vneedsRepair\"\xda\x01\n" +
+	"\fneeds_repair\x18\t \x01(\bR\vneedsRepair\x12\x1d\n" +
+	"\n" +
+	"has_copies\x18\n" +
+	" \x01(\bR\thasCopies\"\xda\x01\n" +
 	"\x13CreateVolumeRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1b\n" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1a\n" +

@@ -96,6 +96,10 @@ func TestVersionsOfBusyVolumeAreIntact(t *testing.T) {
 		t.Logf("version %d is intact (%d of %d)", view.Volume.Version, checked, versions)
 	}
 
+	isFullRun := versions >= 100
+	if isFullRun {
+		l.waitForOldestProtectedVersion(t, "db")
+	}
 	view = l.getVolume("db")
 	l.agentNamed(view.NodeName).KillHost()
 	lostAt := time.Now()
@@ -114,7 +118,29 @@ func TestVersionsOfBusyVolumeAreIntact(t *testing.T) {
 		}
 		return at > 0
 	})
-	t.Logf("%d versions are intact; the last %.2f s of work are lost", versions, float64(lostAt.UnixMilli())/1000-at)
+	lost := lostAt.Sub(time.UnixMilli(int64(at * 1000)))
+	t.Logf("%d versions are intact; the last %s of work are lost", versions, lost)
+	if isFullRun && lost > lossInterval { // only make e2e-volumes has the machine to itself
+		t.Errorf("the loss exceeds the interval of %s", lossInterval)
+	}
+}
+
+// lossInterval is much longer than the time to store and copy a version.
+const lossInterval = 15 * time.Second
+
+// waitForOldestProtectedVersion changes the interval, and waits for the worst time to lose the node:
+// just before a version gets its copies.
+func (l *laptop) waitForOldestProtectedVersion(t *testing.T, name string) {
+	l.runCLI("volume", "save", name, "--every", lossInterval.String()).checkOutput(0)
+	view := l.getVolume(name)
+	for range 3 {
+		last := view.Volume.Version
+		wait.For(t, "a periodic version", func() bool {
+			view = l.getVolume(name)
+			return view.Volume.Version > last
+		})
+	}
+	t.Logf("version %d is stored, and version %d has its copies", view.Volume.Version, view.ProtectedVersion)
 }
 
 func TestTaskSavesItsVolumeAndUserReturnsToThatVersion(t *testing.T) {

@@ -28,8 +28,8 @@ func VolumeCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "volume", Short: "Manage volumes, which are directories that outlive jobs",
 		Args: clibase.RequireArgCount(0, 0, "a subcommand"),
-		Long: `Manage volumes. A volume is a directory that one task at a time can change. Every 5 minutes and when the task
-ends, llmos stores the changes on two nodes. The next task gets the files on any node.
+		Long: `Manage volumes. A volume is a directory that one task at a time can change. llmos stores the changes on two
+nodes within 5 minutes, and when the task ends. The next task gets the files on any node.
 
 To mount a volume, use "llmos run --volume" or the "volumes" field of a job file.`,
 		Example: volumeExample,

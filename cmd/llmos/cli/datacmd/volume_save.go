@@ -29,7 +29,7 @@ A task can save its own volumes with: "$LLMOS_PROGRAM" volume save NAME`,
 		Example: "  llmos volume save mlflow\n  llmos volume save mlflow --every 1m",
 	}
 	f.addFlags(cmd, volumeQueueUsage)
-	every := cmd.Flags().String("every", "", "from now on, store a changed volume every `DURATION` while a task uses it (initially 5m)")
+	every := cmd.Flags().String("every", "", "from now on, store changes within `DURATION` while a task uses it (initially 5m)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		req := &pb.SaveVolumeRequest{Name: args[0]}
 		if cmd.Flags().Changed("every") {
