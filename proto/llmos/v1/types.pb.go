@@ -3210,11 +3210,11 @@ type SecretUse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the secret's file in the LLMOS_SECRETS directory, and of the environment variable if
 	// env is true.
-	Name   string `protobuf:"bytes,480,opt,name=name,proto3" json:"name,omitempty"`
-	Secret string `protobuf:"bytes,481,opt,name=secret,proto3" json:"secret,omitempty"` // Name of the secret in the queue.
-	Env    bool   `protobuf:"varint,482,opt,name=env,proto3" json:"env,omitempty"`      // If true, the secret is also set as an environment variable.
-	// If true, the secret's value is replaced by the secret's name in the task's log.
-	Hide          bool `protobuf:"varint,483,opt,name=hide,proto3" json:"hide,omitempty"`
+	Name          string `protobuf:"bytes,480,opt,name=name,proto3" json:"name,omitempty"`
+	Secret        string `protobuf:"bytes,481,opt,name=secret,proto3" json:"secret,omitempty"` // Name of the secret in the queue.
+	Env           bool   `protobuf:"varint,482,opt,name=env,proto3" json:"env,omitempty"`      // If true, the secret is also set as an environment variable.
+	Hide          bool   `protobuf:"varint,483,opt,name=hide,proto3" json:"hide,omitempty"`    // States the default: the secret's name replaces its value in the task's log.
+	Show          bool   `protobuf:"varint,484,opt,name=show,proto3" json:"show,omitempty"`    // If true, the task's log is not masked for this secret.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3273,6 +3273,13 @@ func (x *SecretUse) GetEnv() bool {
 func (x *SecretUse) GetHide() bool {
 	if x != nil {
 		return x.Hide
+	}
+	return false
+}
+
+func (x *SecretUse) GetShow() bool {
+	if x != nil {
+		return x.Show
 	}
 	return false
 }
@@ -6857,8 +6864,10 @@ type NodeSandbox struct {
 	Devices         bool                   `protobuf:"varint,6,opt,name=devices,proto3" json:"devices,omitempty"`                                        // A task can open only the devices that are allocated to it.
 	RootAgent       bool                   `protobuf:"varint,7,opt,name=root_agent,json=rootAgent,proto3" json:"root_agent,omitempty"`                   // The agent runs as root, which the first four protections require.
 	Disabled        bool                   `protobuf:"varint,8,opt,name=disabled,proto3" json:"disabled,omitempty"`                                      // The agent runs with --no-landlock.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// These queues and their child queues may use the node even if the node cannot isolate their tasks. "/" means all queues.
+	TrustedQueues []string `protobuf:"bytes,9,rep,name=trusted_queues,json=trustedQueues,proto3" json:"trusted_queues,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeSandbox) Reset() {
@@ -6945,6 +6954,13 @@ func (x *NodeSandbox) GetDisabled() bool {
 		return x.Disabled
 	}
 	return false
+}
+
+func (x *NodeSandbox) GetTrustedQueues() []string {
+	if x != nil {
+		return x.TrustedQueues
+	}
+	return nil
 }
 
 // Departure announces that a host is about to shut down or to be preempted.
@@ -8579,6 +8595,9 @@ type SchedulerConfig struct {
 	// without priority_max is limited to the default job priority, and the outputs of jobs in the queue
 	// "default" belong to that queue. Only an administrator may change this field.
 	MultiTeam bool `protobuf:"varint,1200,opt,name=multi_team,json=multiTeam,proto3" json:"multi_team,omitempty"`
+	// Unless this field is true, multi_team becomes true as soon as two top-level queues have different members.
+	// Only an administrator may change this field.
+	MultiTeamOff bool `protobuf:"varint,1201,opt,name=multi_team_off,json=multiTeamOff,proto3" json:"multi_team_off,omitempty"`
 	// The setting health.max_drained: the percentage of nodes that failed health checks may drain.
 	// Default 20. Negative means none.
 	HealthDrainPercent int32 `protobuf:"varint,1900,opt,name=health_drain_percent,json=healthDrainPercent,proto3" json:"health_drain_percent,omitempty"`
@@ -8717,6 +8736,13 @@ func (x *SchedulerConfig) GetEphemeralRetentionMs() int64 {
 func (x *SchedulerConfig) GetMultiTeam() bool {
 	if x != nil {
 		return x.MultiTeam
+	}
+	return false
+}
+
+func (x *SchedulerConfig) GetMultiTeamOff() bool {
+	if x != nil {
+		return x.MultiTeamOff
 	}
 	return false
 }
@@ -10555,12 +10581,13 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x19\n" +
 	"\x04path\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x04path\x12\x15\n" +
 	"\x02id\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1f\n" +
-	"\aproject\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\aproject\"q\n" +
+	"\aproject\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\aproject\"\x8c\x01\n" +
 	"\tSecretUse\x12\x1b\n" +
 	"\x04name\x18\xe0\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1f\n" +
 	"\x06secret\x18\xe1\x03 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06secret\x12\x11\n" +
 	"\x03env\x18\xe2\x03 \x01(\bR\x03env\x12\x13\n" +
-	"\x04hide\x18\xe3\x03 \x01(\bR\x04hide\"h\n" +
+	"\x04hide\x18\xe3\x03 \x01(\bR\x04hide\x12\x19\n" +
+	"\x04show\x18\xe4\x03 \x01(\bB\x04\xc0\xf3\x18\vR\x04show\"h\n" +
 	"\tMountSpec\x12\x1e\n" +
 	"\x06source\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06source\x12\x1e\n" +
 	"\x06target\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06target\x12\x1b\n" +
@@ -11005,7 +11032,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
 	"\rTaskInterface\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x1f\n" +
-	"\aaddress\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aaddress\"\xfe\x01\n" +
+	"\aaddress\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aaddress\"\xb5\x02\n" +
 	"\vNodeSandbox\x12\x14\n" +
 	"\x05files\x18\x01 \x01(\bR\x05files\x12\x1c\n" +
 	"\tprocesses\x18\x02 \x01(\bR\tprocesses\x12\x18\n" +
@@ -11015,7 +11042,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\adevices\x18\x06 \x01(\bR\adevices\x12\x1d\n" +
 	"\n" +
 	"root_agent\x18\a \x01(\bR\trootAgent\x12\x1a\n" +
-	"\bdisabled\x18\b \x01(\bR\bdisabled\"O\n" +
+	"\bdisabled\x18\b \x01(\bR\bdisabled\x125\n" +
+	"\x0etrusted_queues\x18\t \x03(\tB\x0e\xc0\xf3\x18\v\x80\x99\x19\x80 \x88\x99\x19\x80 R\rtrustedQueues\"O\n" +
 	"\tDeparture\x12 \n" +
 	"\vdeadline_ms\x18\xe8\a \x01(\x03R\n" +
 	"deadlineMs\x12 \n" +
@@ -11174,7 +11202,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\v \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06reason\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\f \x01(\x03R\tcreatedMs\x12!\n" +
-	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\x87\x05\n" +
+	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\xb4\x05\n" +
 	"\x0fSchedulerConfig\x12\x1b\n" +
 	"\x05order\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05order\x12!\n" +
 	"\bbackfill\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\bbackfill\x12\"\n" +
@@ -11195,7 +11223,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\x12;\n" +
 	"\x16ephemeral_retention_ms\x18\xf2\a \x01(\x03B\x04\xc0\xf3\x18\aR\x14ephemeralRetentionMs\x12$\n" +
 	"\n" +
-	"multi_team\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\tmultiTeam\x127\n" +
+	"multi_team\x18\xb0\t \x01(\bB\x04\xc0\xf3\x18\bR\tmultiTeam\x12+\n" +
+	"\x0emulti_team_off\x18\xb1\t \x01(\bB\x04\xc0\xf3\x18\vR\fmultiTeamOff\x127\n" +
 	"\x14health_drain_percent\x18\xec\x0e \x01(\x05B\x04\xc0\xf3\x18\bR\x12healthDrainPercent\"\xf9\x03\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
