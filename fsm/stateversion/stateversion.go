@@ -189,5 +189,8 @@ const (
 	FullDiskTasks = 11 // a node with a full disk accepts the tasks that mount its volumes
 	VolumeHistory = 11 // versions of volumes in use, their history, and the rule for their deletion
 	ManagedCopies = 11 // copies of volumes and temporary inputs in the store of a queue
-	TeamDefaults  = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user
+	// CompleteOutputs fails a task with an unstored output, merges the outputs of a role's tasks, moves tags
+	// when a job succeeds, and fails a job whose input would omit the output of a dependency.
+	CompleteOutputs = 11
+	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user
 )

@@ -29,7 +29,7 @@ type InputLayout int32
 
 const (
 	InputLayout_INPUT_LAYOUT_UNSPECIFIED InputLayout = 0
-	InputLayout_INPUT_LAYOUT_MERGED      InputLayout = 1 // One directory has all files. Of several files with one path, the newest stays.
+	InputLayout_INPUT_LAYOUT_MERGED      InputLayout = 1 // One directory has all files. Files with one path must be identical.
 	InputLayout_INPUT_LAYOUT_BY_INDEX    InputLayout = 2 // Each index has a directory that is named after the index.
 )
 
@@ -176,7 +176,7 @@ func (InputUse) EnumDescriptor() ([]byte, []int) {
 type OutputRanks int32
 
 const (
-	OutputRanks_OUTPUT_RANKS_UNSPECIFIED OutputRanks = 0 // Same as OUTPUT_RANKS_FIRST.
+	OutputRanks_OUTPUT_RANKS_UNSPECIFIED OutputRanks = 0 // The files of all of the role's tasks, merged in one version.
 	OutputRanks_OUTPUT_RANKS_FIRST       OutputRanks = 1 // Only the role's first task.
 	OutputRanks_OUTPUT_RANKS_EACH        OutputRanks = 2 // Every task, each as a separate artifact.
 )

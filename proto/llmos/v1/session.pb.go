@@ -1916,10 +1916,14 @@ type Assignment struct {
 	GangList *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
 	// Set if network limits access and the agent supports the field. The leader sends the assignment again
 	// when the value changes.
-	PeerHosts     *PeerHosts        `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
-	ArrayOutputs  []*ArrayOutput    `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
-	Volumes       []*AssignedVolume `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`                               // In the order of role.volumes.
-	LostAfterMs   int64             `protobuf:"varint,3500,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // The job's lost_after_ms. The task extends the timeouts of its collectives by this time.
+	PeerHosts    *PeerHosts        `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
+	ArrayOutputs []*ArrayOutput    `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
+	Volumes      []*AssignedVolume `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`                               // In the order of role.volumes.
+	LostAfterMs  int64             `protobuf:"varint,3500,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // The job's lost_after_ms. The task extends the timeouts of its collectives by this time.
+	// The merged outputs to which the task contributes, each with the artifact name of the task's part.
+	// Empty for the first task of a role.
+	OutputParts   []*OutputSpec `protobuf:"bytes,3740,rep,name=output_parts,json=outputParts,proto3" json:"output_parts,omitempty"`
+	OutputMerge   *OutputMerge  `protobuf:"bytes,3741,opt,name=output_merge,json=outputMerge,proto3" json:"output_merge,omitempty"` // Set for the first task of a role that has merged outputs and other tasks.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2339,6 +2343,134 @@ func (x *Assignment) GetLostAfterMs() int64 {
 	return 0
 }
 
+func (x *Assignment) GetOutputParts() []*OutputSpec {
+	if x != nil {
+		return x.OutputParts
+	}
+	return nil
+}
+
+func (x *Assignment) GetOutputMerge() *OutputMerge {
+	if x != nil {
+		return x.OutputMerge
+	}
+	return nil
+}
+
+// OutputMerge lists the parts that a role's first task adds to its outputs.
+type OutputMerge struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ready         bool                   `protobuf:"varint,1,opt,name=ready,proto3" json:"ready,omitempty"` // The role's other tasks have succeeded. The leader then sends the assignment again.
+	Parts         []*OutputPart          `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`  // Sorted by rank. Empty unless ready is set.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OutputMerge) Reset() {
+	*x = OutputMerge{}
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OutputMerge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OutputMerge) ProtoMessage() {}
+
+func (x *OutputMerge) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OutputMerge.ProtoReflect.Descriptor instead.
+func (*OutputMerge) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *OutputMerge) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *OutputMerge) GetParts() []*OutputPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+// OutputPart is the files that one task has written to a merged output.
+type OutputPart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Artifact      string                 `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"` // The artifact of the element of Assignment.outputs.
+	Rank          int32                  `protobuf:"varint,2,opt,name=rank,proto3" json:"rank,omitempty"`
+	Content       *Holding               `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OutputPart) Reset() {
+	*x = OutputPart{}
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OutputPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OutputPart) ProtoMessage() {}
+
+func (x *OutputPart) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OutputPart.ProtoReflect.Descriptor instead.
+func (*OutputPart) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *OutputPart) GetArtifact() string {
+	if x != nil {
+		return x.Artifact
+	}
+	return ""
+}
+
+func (x *OutputPart) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *OutputPart) GetContent() *Holding {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
 // AssignedVolume is the lease with which a task uses a volume.
 type AssignedVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2359,7 +2491,7 @@ type AssignedVolume struct {
 
 func (x *AssignedVolume) Reset() {
 	*x = AssignedVolume{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2503,7 @@ func (x *AssignedVolume) String() string {
 func (*AssignedVolume) ProtoMessage() {}
 
 func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2516,7 @@ func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedVolume.ProtoReflect.Descriptor instead.
 func (*AssignedVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AssignedVolume) GetDefinition() *VolumeDefinition {
@@ -2477,7 +2609,7 @@ type PeerHosts struct {
 
 func (x *PeerHosts) Reset() {
 	*x = PeerHosts{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2621,7 @@ func (x *PeerHosts) String() string {
 func (*PeerHosts) ProtoMessage() {}
 
 func (x *PeerHosts) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2634,7 @@ func (x *PeerHosts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerHosts.ProtoReflect.Descriptor instead.
 func (*PeerHosts) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PeerHosts) GetHosts() []string {
@@ -2535,7 +2667,7 @@ type GangList struct {
 
 func (x *GangList) Reset() {
 	*x = GangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2547,7 +2679,7 @@ func (x *GangList) String() string {
 func (*GangList) ProtoMessage() {}
 
 func (x *GangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2560,7 +2692,7 @@ func (x *GangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangList.ProtoReflect.Descriptor instead.
 func (*GangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GangList) GetSalt() []byte {
@@ -2630,7 +2762,7 @@ type FrameworkPeers struct {
 
 func (x *FrameworkPeers) Reset() {
 	*x = FrameworkPeers{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2774,7 @@ func (x *FrameworkPeers) String() string {
 func (*FrameworkPeers) ProtoMessage() {}
 
 func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2787,7 @@ func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrameworkPeers.ProtoReflect.Descriptor instead.
 func (*FrameworkPeers) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FrameworkPeers) GetFramework() Framework {
@@ -2688,7 +2820,7 @@ type GangListRef struct {
 
 func (x *GangListRef) Reset() {
 	*x = GangListRef{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +2832,7 @@ func (x *GangListRef) String() string {
 func (*GangListRef) ProtoMessage() {}
 
 func (x *GangListRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +2845,7 @@ func (x *GangListRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRef.ProtoReflect.Descriptor instead.
 func (*GangListRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GangListRef) GetSha256() []byte {
@@ -2749,7 +2881,7 @@ type GangListRequest struct {
 
 func (x *GangListRequest) Reset() {
 	*x = GangListRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2893,7 @@ func (x *GangListRequest) String() string {
 func (*GangListRequest) ProtoMessage() {}
 
 func (x *GangListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2906,7 @@ func (x *GangListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRequest.ProtoReflect.Descriptor instead.
 func (*GangListRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GangListRequest) GetJobId() string {
@@ -2810,7 +2942,7 @@ type EncodedGangList struct {
 
 func (x *EncodedGangList) Reset() {
 	*x = EncodedGangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2822,7 +2954,7 @@ func (x *EncodedGangList) String() string {
 func (*EncodedGangList) ProtoMessage() {}
 
 func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2835,7 +2967,7 @@ func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncodedGangList.ProtoReflect.Descriptor instead.
 func (*EncodedGangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EncodedGangList) GetJobId() string {
@@ -2873,7 +3005,7 @@ type ServiceAccess struct {
 
 func (x *ServiceAccess) Reset() {
 	*x = ServiceAccess{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +3017,7 @@ func (x *ServiceAccess) String() string {
 func (*ServiceAccess) ProtoMessage() {}
 
 func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +3030,7 @@ func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
 func (*ServiceAccess) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ServiceAccess) GetKey() string {
@@ -2941,7 +3073,7 @@ type ServiceAddresses struct {
 
 func (x *ServiceAddresses) Reset() {
 	*x = ServiceAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +3085,7 @@ func (x *ServiceAddresses) String() string {
 func (*ServiceAddresses) ProtoMessage() {}
 
 func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +3098,7 @@ func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
 func (*ServiceAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ServiceAddresses) GetName() string {
@@ -2992,16 +3124,18 @@ func (x *ServiceAddresses) GetReplicas() []string {
 
 // PortForward is a port of a task that leads to other addresses.
 type PortForward struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Port          int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
-	Targets       []string               `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"` // A connection goes to the first address that accepts it.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Port    int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Targets []string               `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"` // A connection goes to the first address that accepts it.
+	// If set, the targets are gateways, and the connections to them use TLS with these PEM CA certificates.
+	GatewayCa     string `protobuf:"bytes,3710,opt,name=gateway_ca,json=gatewayCa,proto3" json:"gateway_ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3147,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3160,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PortForward) GetPort() int32 {
@@ -3043,6 +3177,13 @@ func (x *PortForward) GetTargets() []string {
 	return nil
 }
 
+func (x *PortForward) GetGatewayCa() string {
+	if x != nil {
+		return x.GatewayCa
+	}
+	return ""
+}
+
 // AssignedWeights lists the weight versions of a replica's task. They change while the task runs.
 type AssignedWeights struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -3057,7 +3198,7 @@ type AssignedWeights struct {
 
 func (x *AssignedWeights) Reset() {
 	*x = AssignedWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3069,7 +3210,7 @@ func (x *AssignedWeights) String() string {
 func (*AssignedWeights) ProtoMessage() {}
 
 func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3082,7 +3223,7 @@ func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
 func (*AssignedWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AssignedWeights) GetTarget() *HeldWeights {
@@ -3124,7 +3265,7 @@ type HeldWeights struct {
 
 func (x *HeldWeights) Reset() {
 	*x = HeldWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3277,7 @@ func (x *HeldWeights) String() string {
 func (*HeldWeights) ProtoMessage() {}
 
 func (x *HeldWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3290,7 @@ func (x *HeldWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
 func (*HeldWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HeldWeights) GetVersion() *WeightVersion {
@@ -3183,7 +3324,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3336,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3349,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -3276,7 +3417,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3288,7 +3429,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3301,7 +3442,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -3355,7 +3496,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3367,7 +3508,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3380,7 +3521,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -3421,7 +3562,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3574,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3587,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -3511,7 +3652,7 @@ type ArrayOutput struct {
 
 func (x *ArrayOutput) Reset() {
 	*x = ArrayOutput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3664,7 @@ func (x *ArrayOutput) String() string {
 func (*ArrayOutput) ProtoMessage() {}
 
 func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3677,7 @@ func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutput.ProtoReflect.Descriptor instead.
 func (*ArrayOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ArrayOutput) GetName() string {
@@ -3582,7 +3723,7 @@ type ArrayOutputPart struct {
 
 func (x *ArrayOutputPart) Reset() {
 	*x = ArrayOutputPart{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3735,7 @@ func (x *ArrayOutputPart) String() string {
 func (*ArrayOutputPart) ProtoMessage() {}
 
 func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3748,7 @@ func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutputPart.ProtoReflect.Descriptor instead.
 func (*ArrayOutputPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ArrayOutputPart) GetIndex() int32 {
@@ -3670,7 +3811,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3823,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3836,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Peer) GetRole() string {
@@ -3746,7 +3887,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3758,7 +3899,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3771,7 +3912,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -3800,7 +3941,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3953,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3966,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -3861,7 +4002,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +4014,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +4027,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -3916,7 +4057,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +4069,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +4082,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -3981,7 +4122,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3993,7 +4134,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4006,7 +4147,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -4077,7 +4218,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4089,7 +4230,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4102,7 +4243,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -4121,7 +4262,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4133,7 +4274,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4146,7 +4287,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -4159,7 +4300,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4171,7 +4312,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4184,7 +4325,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -4211,7 +4352,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4223,7 +4364,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4236,7 +4377,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -4269,7 +4410,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4281,7 +4422,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4294,7 +4435,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -4316,7 +4457,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4469,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4482,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -4367,7 +4508,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4379,7 +4520,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4392,7 +4533,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -4443,7 +4584,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4455,7 +4596,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4468,7 +4609,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -4583,7 +4724,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4595,7 +4736,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4608,7 +4749,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -4680,7 +4821,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4692,7 +4833,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4705,7 +4846,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -4731,7 +4872,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4743,7 +4884,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4756,7 +4897,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -4782,7 +4923,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4794,7 +4935,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4807,7 +4948,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -4879,7 +5020,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4891,7 +5032,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4904,7 +5045,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -4986,7 +5127,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[57]
+	mi := &file_llmos_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4998,7 +5139,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[57]
+	mi := &file_llmos_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5011,7 +5152,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -5035,7 +5176,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[58]
+	mi := &file_llmos_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5047,7 +5188,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[58]
+	mi := &file_llmos_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5060,7 +5201,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -5090,7 +5231,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[59]
+	mi := &file_llmos_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5102,7 +5243,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[59]
+	mi := &file_llmos_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5115,7 +5256,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -5263,7 +5404,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xd9\x12\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xce\x13\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -5333,10 +5474,20 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"peer_hosts\x18\xa2\x16 \x01(\v2\x13.llmos.v1.PeerHostsR\tpeerHosts\x12;\n" +
 	"\rarray_outputs\x18\xb8\x17 \x03(\v2\x15.llmos.v1.ArrayOutputR\farrayOutputs\x123\n" +
 	"\avolumes\x18\xe4\x19 \x03(\v2\x18.llmos.v1.AssignedVolumeR\avolumes\x12#\n" +
-	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x1a=\n" +
+	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x128\n" +
+	"\foutput_parts\x18\x9c\x1d \x03(\v2\x14.llmos.v1.OutputSpecR\voutputParts\x129\n" +
+	"\foutput_merge\x18\x9d\x1d \x01(\v2\x15.llmos.v1.OutputMergeR\voutputMerge\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xff\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +
+	"\vOutputMerge\x12\x14\n" +
+	"\x05ready\x18\x01 \x01(\bR\x05ready\x12*\n" +
+	"\x05parts\x18\x02 \x03(\v2\x14.llmos.v1.OutputPartR\x05parts\"i\n" +
+	"\n" +
+	"OutputPart\x12\x1a\n" +
+	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x12\n" +
+	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12+\n" +
+	"\acontent\x18\x03 \x01(\v2\x11.llmos.v1.HoldingR\acontent\"\xff\x02\n" +
 	"\x0eAssignedVolume\x12:\n" +
 	"\n" +
 	"definition\x18\x01 \x01(\v2\x1a.llmos.v1.VolumeDefinitionR\n" +
@@ -5391,10 +5542,12 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x10ServiceAddresses\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x1a\n" +
-	"\breplicas\x18\x03 \x03(\tR\breplicas\";\n" +
+	"\breplicas\x18\x03 \x03(\tR\breplicas\"[\n" +
 	"\vPortForward\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\x05R\x04port\x12\x18\n" +
-	"\atargets\x18\x02 \x03(\tR\atargets\"\xc2\x01\n" +
+	"\atargets\x18\x02 \x03(\tR\atargets\x12\x1e\n" +
+	"\n" +
+	"gateway_ca\x18\xfe\x1c \x01(\tR\tgatewayCa\"\xc2\x01\n" +
 	"\x0fAssignedWeights\x12-\n" +
 	"\x06target\x18\x01 \x01(\v2\x15.llmos.v1.HeldWeightsR\x06target\x12)\n" +
 	"\x04next\x18\x02 \x01(\v2\x15.llmos.v1.HeldWeightsR\x04next\x12-\n" +
@@ -5620,7 +5773,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -5644,292 +5797,298 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 19: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 20: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 21: llmos.v1.Assignment
-	(*AssignedVolume)(nil),            // 22: llmos.v1.AssignedVolume
-	(*PeerHosts)(nil),                 // 23: llmos.v1.PeerHosts
-	(*GangList)(nil),                  // 24: llmos.v1.GangList
-	(*FrameworkPeers)(nil),            // 25: llmos.v1.FrameworkPeers
-	(*GangListRef)(nil),               // 26: llmos.v1.GangListRef
-	(*GangListRequest)(nil),           // 27: llmos.v1.GangListRequest
-	(*EncodedGangList)(nil),           // 28: llmos.v1.EncodedGangList
-	(*ServiceAccess)(nil),             // 29: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 30: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 31: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 32: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 33: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 34: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 35: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 36: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 37: llmos.v1.AssignedInput
-	(*ArrayOutput)(nil),               // 38: llmos.v1.ArrayOutput
-	(*ArrayOutputPart)(nil),           // 39: llmos.v1.ArrayOutputPart
-	(*Peer)(nil),                      // 40: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 41: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 42: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 43: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 44: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 45: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 46: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 47: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 48: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 49: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 50: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 51: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 52: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 53: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 54: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 55: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 56: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 57: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 58: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 59: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 60: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 61: llmos.v1.RenewResponse
-	nil,                               // 62: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 63: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 64: llmos.v1.Node
-	(*Transfers)(nil),                 // 65: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 66: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 67: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 68: llmos.v1.BuildInput
-	(*VolumeReport)(nil),              // 69: llmos.v1.VolumeReport
-	(*Progress)(nil),                  // 70: llmos.v1.Progress
-	(*NodeSample)(nil),                // 71: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 72: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 73: llmos.v1.Route
-	(*MemberKeys)(nil),                // 74: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 75: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 76: llmos.v1.LogHandover
-	(*VolumeOrders)(nil),              // 77: llmos.v1.VolumeOrders
-	(*ShutNode)(nil),                  // 78: llmos.v1.ShutNode
-	(*DeletedJob)(nil),                // 79: llmos.v1.DeletedJob
-	(*TreeRetention)(nil),             // 80: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 81: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 82: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 83: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 84: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 85: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 86: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 87: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 88: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 89: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 90: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 91: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 92: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 93: llmos.v1.HookContext
-	(*VolumeDefinition)(nil),          // 94: llmos.v1.VolumeDefinition
-	(*JobSpec)(nil),                   // 95: llmos.v1.JobSpec
-	(*ResumePoint)(nil),               // 96: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 97: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 98: llmos.v1.InputUse
-	(InputLayout)(0),                  // 99: llmos.v1.InputLayout
-	(*Device)(nil),                    // 100: llmos.v1.Device
-	(MemberRole)(0),                   // 101: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 102: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 103: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 104: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 105: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 106: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 107: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 108: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 109: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 110: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 111: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 112: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 113: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 114: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 115: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 116: llmos.v1.FindStoredRequest
-	(*ListManagedRequest)(nil),        // 117: llmos.v1.ListManagedRequest
-	(*DeleteManagedRequest)(nil),      // 118: llmos.v1.DeleteManagedRequest
-	(*ExtractWeightsRequest)(nil),     // 119: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 120: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 121: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 122: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 123: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 124: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 125: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 126: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 127: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 128: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 129: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 130: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 131: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 132: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 133: llmos.v1.CommitUploadResponse
-	(*ListManagedResponse)(nil),       // 134: llmos.v1.ListManagedResponse
-	(*DeleteManagedResponse)(nil),     // 135: llmos.v1.DeleteManagedResponse
-	(*ExtractWeightsResponse)(nil),    // 136: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 137: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 138: llmos.v1.RunNodeHookResponse
+	(*OutputMerge)(nil),               // 22: llmos.v1.OutputMerge
+	(*OutputPart)(nil),                // 23: llmos.v1.OutputPart
+	(*AssignedVolume)(nil),            // 24: llmos.v1.AssignedVolume
+	(*PeerHosts)(nil),                 // 25: llmos.v1.PeerHosts
+	(*GangList)(nil),                  // 26: llmos.v1.GangList
+	(*FrameworkPeers)(nil),            // 27: llmos.v1.FrameworkPeers
+	(*GangListRef)(nil),               // 28: llmos.v1.GangListRef
+	(*GangListRequest)(nil),           // 29: llmos.v1.GangListRequest
+	(*EncodedGangList)(nil),           // 30: llmos.v1.EncodedGangList
+	(*ServiceAccess)(nil),             // 31: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 32: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 33: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 34: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 35: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 36: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 37: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 38: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 39: llmos.v1.AssignedInput
+	(*ArrayOutput)(nil),               // 40: llmos.v1.ArrayOutput
+	(*ArrayOutputPart)(nil),           // 41: llmos.v1.ArrayOutputPart
+	(*Peer)(nil),                      // 42: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 43: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 44: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 45: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 46: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 47: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 48: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 49: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 50: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 51: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 52: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 53: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 54: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 55: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 56: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 57: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 58: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 59: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 60: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 61: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 62: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 63: llmos.v1.RenewResponse
+	nil,                               // 64: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 65: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 66: llmos.v1.Node
+	(*Transfers)(nil),                 // 67: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 68: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 69: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 70: llmos.v1.BuildInput
+	(*VolumeReport)(nil),              // 71: llmos.v1.VolumeReport
+	(*Progress)(nil),                  // 72: llmos.v1.Progress
+	(*NodeSample)(nil),                // 73: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 74: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 75: llmos.v1.Route
+	(*MemberKeys)(nil),                // 76: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 77: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 78: llmos.v1.LogHandover
+	(*VolumeOrders)(nil),              // 79: llmos.v1.VolumeOrders
+	(*ShutNode)(nil),                  // 80: llmos.v1.ShutNode
+	(*DeletedJob)(nil),                // 81: llmos.v1.DeletedJob
+	(*TreeRetention)(nil),             // 82: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 83: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 84: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 85: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 86: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 87: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 88: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 89: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 90: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 91: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 92: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 93: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 94: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 95: llmos.v1.HookContext
+	(*VolumeDefinition)(nil),          // 96: llmos.v1.VolumeDefinition
+	(*JobSpec)(nil),                   // 97: llmos.v1.JobSpec
+	(*ResumePoint)(nil),               // 98: llmos.v1.ResumePoint
+	(*WeightVersion)(nil),             // 99: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 100: llmos.v1.InputUse
+	(InputLayout)(0),                  // 101: llmos.v1.InputLayout
+	(*Device)(nil),                    // 102: llmos.v1.Device
+	(MemberRole)(0),                   // 103: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 104: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 105: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 106: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 107: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 108: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 109: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 110: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 111: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 112: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 113: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 114: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 115: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 116: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 117: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 118: llmos.v1.FindStoredRequest
+	(*ListManagedRequest)(nil),        // 119: llmos.v1.ListManagedRequest
+	(*DeleteManagedRequest)(nil),      // 120: llmos.v1.DeleteManagedRequest
+	(*ExtractWeightsRequest)(nil),     // 121: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 122: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 123: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 124: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 125: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 126: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 127: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 128: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 129: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 130: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 131: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 132: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 133: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 134: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 135: llmos.v1.CommitUploadResponse
+	(*ListManagedResponse)(nil),       // 136: llmos.v1.ListManagedResponse
+	(*DeleteManagedResponse)(nil),     // 137: llmos.v1.DeleteManagedResponse
+	(*ExtractWeightsResponse)(nil),    // 138: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 139: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 140: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	64,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	65,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	27,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
+	66,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	67,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	29,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
 	12,  // 7: llmos.v1.AgentMessage.network_probe_result:type_name -> llmos.v1.NetworkProbeResult
-	64,  // 8: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	66,  // 9: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	66,  // 10: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	66,  // 8: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	68,  // 9: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	68,  // 10: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	7,   // 11: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	67,  // 12: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	68,  // 13: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	69,  // 14: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
-	70,  // 15: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	71,  // 16: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	72,  // 17: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	69,  // 12: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	70,  // 13: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	71,  // 14: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
+	72,  // 15: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	73,  // 16: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	74,  // 17: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	15,  // 18: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	16,  // 19: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	41,  // 20: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	73,  // 21: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	74,  // 22: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	43,  // 20: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	75,  // 21: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	76,  // 22: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	14,  // 23: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	75,  // 24: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	77,  // 24: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	13,  // 25: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	76,  // 26: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	28,  // 27: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
-	77,  // 28: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
+	78,  // 26: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	30,  // 27: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
+	79,  // 28: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
 	11,  // 29: llmos.v1.ServerMessage.network_probe:type_name -> llmos.v1.NetworkProbe
-	78,  // 30: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	80,  // 30: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	21,  // 31: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	18,  // 32: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	17,  // 33: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	62,  // 34: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	79,  // 35: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
+	64,  // 34: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	81,  // 35: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
 	19,  // 36: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	80,  // 37: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	67,  // 38: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	67,  // 39: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	82,  // 37: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	69,  // 38: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	69,  // 39: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	20,  // 40: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 41: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	81,  // 42: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	82,  // 43: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	83,  // 44: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	84,  // 45: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	85,  // 46: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	86,  // 47: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	83,  // 42: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	84,  // 43: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	85,  // 44: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	86,  // 45: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	87,  // 46: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	88,  // 47: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	19,  // 48: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	87,  // 49: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	40,  // 50: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	89,  // 49: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	42,  // 50: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	20,  // 51: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	37,  // 52: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	88,  // 53: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	89,  // 54: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	90,  // 55: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	91,  // 56: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	92,  // 57: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	36,  // 58: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	34,  // 59: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	35,  // 60: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	39,  // 52: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	90,  // 53: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	91,  // 54: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	92,  // 55: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	93,  // 56: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	94,  // 57: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	38,  // 58: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	36,  // 59: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	37,  // 60: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	19,  // 61: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	63,  // 62: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	29,  // 63: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	32,  // 64: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	65,  // 62: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	31,  // 63: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	34,  // 64: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
 	1,   // 65: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	93,  // 66: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	26,  // 67: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	23,  // 68: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	38,  // 69: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	22,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
-	94,  // 71: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	19,  // 72: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	95,  // 73: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
-	19,  // 74: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	25,  // 75: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	35,  // 76: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	96,  // 77: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	38,  // 78: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	87,  // 79: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	40,  // 80: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	20,  // 81: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	30,  // 82: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	31,  // 83: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	33,  // 84: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	33,  // 85: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	97,  // 86: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	19,  // 87: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	19,  // 88: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	98,  // 89: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	99,  // 90: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	39,  // 91: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	20,  // 92: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	67,  // 93: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	45,  // 94: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	100, // 95: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	101, // 96: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	102, // 97: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 98: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 99: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	53,  // 100: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	103, // 101: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	104, // 102: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	105, // 103: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	106, // 104: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	107, // 105: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	108, // 106: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	109, // 107: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	110, // 108: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	111, // 109: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	112, // 110: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	113, // 111: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	114, // 112: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	115, // 113: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	116, // 114: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	117, // 115: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
-	118, // 116: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
-	119, // 117: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	47,  // 118: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	49,  // 119: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	51,  // 120: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	120, // 121: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	121, // 122: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	44,  // 123: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	27,  // 124: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	42,  // 125: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	57,  // 126: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	59,  // 127: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	60,  // 128: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	55,  // 129: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 130: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 131: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	54,  // 132: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	122, // 133: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	123, // 134: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	124, // 135: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	125, // 136: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	126, // 137: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	127, // 138: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	128, // 139: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	128, // 140: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	129, // 141: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	130, // 142: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	131, // 143: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	132, // 144: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	133, // 145: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	81,  // 146: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	134, // 147: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
-	135, // 148: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
-	136, // 149: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	48,  // 150: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	50,  // 151: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	52,  // 152: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	137, // 153: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	138, // 154: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	46,  // 155: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	28,  // 156: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	43,  // 157: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	58,  // 158: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	61,  // 159: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	61,  // 160: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	56,  // 161: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	130, // [130:162] is the sub-list for method output_type
-	98,  // [98:130] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	95,  // 66: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	28,  // 67: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	25,  // 68: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	40,  // 69: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	24,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	90,  // 71: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
+	22,  // 72: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
+	23,  // 73: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
+	19,  // 74: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
+	96,  // 75: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	19,  // 76: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	97,  // 77: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
+	19,  // 78: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	27,  // 79: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	37,  // 80: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	98,  // 81: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	40,  // 82: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	89,  // 83: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	42,  // 84: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	20,  // 85: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	32,  // 86: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	33,  // 87: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	35,  // 88: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	35,  // 89: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	99,  // 90: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	19,  // 91: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	19,  // 92: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	100, // 93: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	101, // 94: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	41,  // 95: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	20,  // 96: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	69,  // 97: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	47,  // 98: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	102, // 99: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	103, // 100: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	104, // 101: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 102: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 103: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	55,  // 104: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	105, // 105: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	106, // 106: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	107, // 107: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	108, // 108: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	109, // 109: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	110, // 110: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	111, // 111: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	112, // 112: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	113, // 113: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	114, // 114: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	115, // 115: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	116, // 116: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	117, // 117: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	118, // 118: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	119, // 119: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
+	120, // 120: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
+	121, // 121: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	49,  // 122: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	51,  // 123: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	53,  // 124: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	122, // 125: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	123, // 126: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	46,  // 127: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	29,  // 128: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	44,  // 129: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	59,  // 130: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	61,  // 131: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	62,  // 132: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	57,  // 133: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 134: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 135: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	56,  // 136: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	124, // 137: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	125, // 138: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	126, // 139: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	127, // 140: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	128, // 141: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	129, // 142: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	130, // 143: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	130, // 144: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	131, // 145: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	132, // 146: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	133, // 147: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	134, // 148: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	135, // 149: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	83,  // 150: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	136, // 151: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
+	137, // 152: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
+	138, // 153: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	50,  // 154: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	52,  // 155: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	54,  // 156: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	139, // 157: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	140, // 158: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	48,  // 159: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	30,  // 160: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	45,  // 161: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	60,  // 162: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	63,  // 163: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	63,  // 164: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	58,  // 165: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	134, // [134:166] is the sub-list for method output_type
+	102, // [102:134] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -5989,7 +6148,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   62,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   3,
 		},
