@@ -183,6 +183,58 @@ func (CheckpointState) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
 }
 
+type IssueGatewayCertificateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	CsrDer        []byte                 `protobuf:"bytes,1,opt,name=csr_der,json=csrDer,proto3" json:"csr_der,omitempty"`
+	Hosts         []string               `protobuf:"bytes,2,rep,name=hosts,proto3" json:"hosts,omitempty"` // DNS names and IP addresses.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IssueGatewayCertificateRequest) Reset() {
+	*x = IssueGatewayCertificateRequest{}
+	mi := &file_llmos_v1_api_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IssueGatewayCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IssueGatewayCertificateRequest) ProtoMessage() {}
+
+func (x *IssueGatewayCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IssueGatewayCertificateRequest.ProtoReflect.Descriptor instead.
+func (*IssueGatewayCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *IssueGatewayCertificateRequest) GetCsrDer() []byte {
+	if x != nil {
+		return x.CsrDer
+	}
+	return nil
+}
+
+func (x *IssueGatewayCertificateRequest) GetHosts() []string {
+	if x != nil {
+		return x.Hosts
+	}
+	return nil
+}
+
 type SubmitJobRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency key. If empty, the server generates a key, and a retried request may submit the job
@@ -210,7 +262,7 @@ type SubmitJobRequest struct {
 
 func (x *SubmitJobRequest) Reset() {
 	*x = SubmitJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[0]
+	mi := &file_llmos_v1_api_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -222,7 +274,7 @@ func (x *SubmitJobRequest) String() string {
 func (*SubmitJobRequest) ProtoMessage() {}
 
 func (x *SubmitJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[0]
+	mi := &file_llmos_v1_api_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -235,7 +287,7 @@ func (x *SubmitJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobRequest.ProtoReflect.Descriptor instead.
 func (*SubmitJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *SubmitJobRequest) GetRequestId() string {
@@ -303,7 +355,7 @@ type RollbackServiceRequest struct {
 
 func (x *RollbackServiceRequest) Reset() {
 	*x = RollbackServiceRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[1]
+	mi := &file_llmos_v1_api_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -315,7 +367,7 @@ func (x *RollbackServiceRequest) String() string {
 func (*RollbackServiceRequest) ProtoMessage() {}
 
 func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[1]
+	mi := &file_llmos_v1_api_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -328,7 +380,7 @@ func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceRequest.ProtoReflect.Descriptor instead.
 func (*RollbackServiceRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *RollbackServiceRequest) GetJobId() string {
@@ -382,7 +434,7 @@ type SubmitJobResponse struct {
 
 func (x *SubmitJobResponse) Reset() {
 	*x = SubmitJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[2]
+	mi := &file_llmos_v1_api_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +446,7 @@ func (x *SubmitJobResponse) String() string {
 func (*SubmitJobResponse) ProtoMessage() {}
 
 func (x *SubmitJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[2]
+	mi := &file_llmos_v1_api_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +459,7 @@ func (x *SubmitJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobResponse.ProtoReflect.Descriptor instead.
 func (*SubmitJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SubmitJobResponse) GetJobId() string {
@@ -475,7 +527,7 @@ type SubmitJobsRequest struct {
 
 func (x *SubmitJobsRequest) Reset() {
 	*x = SubmitJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[3]
+	mi := &file_llmos_v1_api_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -487,7 +539,7 @@ func (x *SubmitJobsRequest) String() string {
 func (*SubmitJobsRequest) ProtoMessage() {}
 
 func (x *SubmitJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[3]
+	mi := &file_llmos_v1_api_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -500,7 +552,7 @@ func (x *SubmitJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobsRequest.ProtoReflect.Descriptor instead.
 func (*SubmitJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SubmitJobsRequest) GetJobs() []*SubmitJobRequest {
@@ -519,7 +571,7 @@ type SubmitJobsResponse struct {
 
 func (x *SubmitJobsResponse) Reset() {
 	*x = SubmitJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[4]
+	mi := &file_llmos_v1_api_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -531,7 +583,7 @@ func (x *SubmitJobsResponse) String() string {
 func (*SubmitJobsResponse) ProtoMessage() {}
 
 func (x *SubmitJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[4]
+	mi := &file_llmos_v1_api_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -544,7 +596,7 @@ func (x *SubmitJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitJobsResponse.ProtoReflect.Descriptor instead.
 func (*SubmitJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SubmitJobsResponse) GetJobs() []*SubmittedJob {
@@ -567,7 +619,7 @@ type SubmittedJob struct {
 
 func (x *SubmittedJob) Reset() {
 	*x = SubmittedJob{}
-	mi := &file_llmos_v1_api_proto_msgTypes[5]
+	mi := &file_llmos_v1_api_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -579,7 +631,7 @@ func (x *SubmittedJob) String() string {
 func (*SubmittedJob) ProtoMessage() {}
 
 func (x *SubmittedJob) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[5]
+	mi := &file_llmos_v1_api_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -592,7 +644,7 @@ func (x *SubmittedJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmittedJob.ProtoReflect.Descriptor instead.
 func (*SubmittedJob) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SubmittedJob) GetJob() *SubmitJobResponse {
@@ -624,7 +676,7 @@ type GetJobRequest struct {
 
 func (x *GetJobRequest) Reset() {
 	*x = GetJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[6]
+	mi := &file_llmos_v1_api_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -636,7 +688,7 @@ func (x *GetJobRequest) String() string {
 func (*GetJobRequest) ProtoMessage() {}
 
 func (x *GetJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[6]
+	mi := &file_llmos_v1_api_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -649,7 +701,7 @@ func (x *GetJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetJobRequest.ProtoReflect.Descriptor instead.
 func (*GetJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetJobRequest) GetJobId() string {
@@ -727,7 +779,7 @@ type JobView struct {
 
 func (x *JobView) Reset() {
 	*x = JobView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	mi := &file_llmos_v1_api_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +791,7 @@ func (x *JobView) String() string {
 func (*JobView) ProtoMessage() {}
 
 func (x *JobView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[7]
+	mi := &file_llmos_v1_api_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +804,7 @@ func (x *JobView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobView.ProtoReflect.Descriptor instead.
 func (*JobView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JobView) GetJob() *Job {
@@ -922,7 +974,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_llmos_v1_api_proto_msgTypes[8]
+	mi := &file_llmos_v1_api_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -934,7 +986,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[8]
+	mi := &file_llmos_v1_api_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,7 +999,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Problem) GetKind() ProblemKind {
@@ -996,7 +1048,7 @@ type ReplicaView struct {
 
 func (x *ReplicaView) Reset() {
 	*x = ReplicaView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[9]
+	mi := &file_llmos_v1_api_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1060,7 @@ func (x *ReplicaView) String() string {
 func (*ReplicaView) ProtoMessage() {}
 
 func (x *ReplicaView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[9]
+	mi := &file_llmos_v1_api_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1073,7 @@ func (x *ReplicaView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaView.ProtoReflect.Descriptor instead.
 func (*ReplicaView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReplicaView) GetJobId() string {
@@ -1084,7 +1136,7 @@ type Stall struct {
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_llmos_v1_api_proto_msgTypes[10]
+	mi := &file_llmos_v1_api_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1148,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[10]
+	mi := &file_llmos_v1_api_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1161,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Stall) GetRank() int32 {
@@ -1197,7 +1249,7 @@ type ListJobsRequest struct {
 
 func (x *ListJobsRequest) Reset() {
 	*x = ListJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[11]
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1209,7 +1261,7 @@ func (x *ListJobsRequest) String() string {
 func (*ListJobsRequest) ProtoMessage() {}
 
 func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[11]
+	mi := &file_llmos_v1_api_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1222,7 +1274,7 @@ func (x *ListJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsRequest.ProtoReflect.Descriptor instead.
 func (*ListJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListJobsRequest) GetAll() bool {
@@ -1383,7 +1435,7 @@ type SlurmJobFilter struct {
 
 func (x *SlurmJobFilter) Reset() {
 	*x = SlurmJobFilter{}
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1447,7 @@ func (x *SlurmJobFilter) String() string {
 func (*SlurmJobFilter) ProtoMessage() {}
 
 func (x *SlurmJobFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[12]
+	mi := &file_llmos_v1_api_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1460,7 @@ func (x *SlurmJobFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlurmJobFilter.ProtoReflect.Descriptor instead.
 func (*SlurmJobFilter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SlurmJobFilter) GetUsers() []string {
@@ -1485,7 +1537,7 @@ type ListJobsResponse struct {
 
 func (x *ListJobsResponse) Reset() {
 	*x = ListJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1549,7 @@ func (x *ListJobsResponse) String() string {
 func (*ListJobsResponse) ProtoMessage() {}
 
 func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[13]
+	mi := &file_llmos_v1_api_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1562,7 @@ func (x *ListJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListJobsResponse.ProtoReflect.Descriptor instead.
 func (*ListJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListJobsResponse) GetJobs() []*JobView {
@@ -1544,7 +1596,7 @@ type StopJobRequest struct {
 
 func (x *StopJobRequest) Reset() {
 	*x = StopJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1608,7 @@ func (x *StopJobRequest) String() string {
 func (*StopJobRequest) ProtoMessage() {}
 
 func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[14]
+	mi := &file_llmos_v1_api_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1621,7 @@ func (x *StopJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobRequest.ProtoReflect.Descriptor instead.
 func (*StopJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StopJobRequest) GetJobId() string {
@@ -1598,7 +1650,7 @@ type StopJobResponse struct {
 
 func (x *StopJobResponse) Reset() {
 	*x = StopJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1610,7 +1662,7 @@ func (x *StopJobResponse) String() string {
 func (*StopJobResponse) ProtoMessage() {}
 
 func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[15]
+	mi := &file_llmos_v1_api_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1623,7 +1675,7 @@ func (x *StopJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobResponse.ProtoReflect.Descriptor instead.
 func (*StopJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StopJobResponse) GetJobId() string {
@@ -1661,7 +1713,7 @@ type StopJobsRequest struct {
 
 func (x *StopJobsRequest) Reset() {
 	*x = StopJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1673,7 +1725,7 @@ func (x *StopJobsRequest) String() string {
 func (*StopJobsRequest) ProtoMessage() {}
 
 func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[16]
+	mi := &file_llmos_v1_api_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1686,7 +1738,7 @@ func (x *StopJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobsRequest.ProtoReflect.Descriptor instead.
 func (*StopJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StopJobsRequest) GetJobIds() []string {
@@ -1719,7 +1771,7 @@ type StopJobsResponse struct {
 
 func (x *StopJobsResponse) Reset() {
 	*x = StopJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1731,7 +1783,7 @@ func (x *StopJobsResponse) String() string {
 func (*StopJobsResponse) ProtoMessage() {}
 
 func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[17]
+	mi := &file_llmos_v1_api_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1744,7 +1796,7 @@ func (x *StopJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopJobsResponse.ProtoReflect.Descriptor instead.
 func (*StopJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StopJobsResponse) GetJobs() []*StopJobResponse {
@@ -1768,7 +1820,7 @@ type DeleteJobsRequest struct {
 
 func (x *DeleteJobsRequest) Reset() {
 	*x = DeleteJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +1832,7 @@ func (x *DeleteJobsRequest) String() string {
 func (*DeleteJobsRequest) ProtoMessage() {}
 
 func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[18]
+	mi := &file_llmos_v1_api_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +1845,7 @@ func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeleteJobsRequest) GetJobIds() []string {
@@ -1820,7 +1872,7 @@ type DeleteJobsResponse struct {
 
 func (x *DeleteJobsResponse) Reset() {
 	*x = DeleteJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +1884,7 @@ func (x *DeleteJobsResponse) String() string {
 func (*DeleteJobsResponse) ProtoMessage() {}
 
 func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[19]
+	mi := &file_llmos_v1_api_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +1897,7 @@ func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeleteJobsResponse) GetJobs() []*JobDeletion {
@@ -1867,7 +1919,7 @@ type ExplainJobRequest struct {
 
 func (x *ExplainJobRequest) Reset() {
 	*x = ExplainJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1879,7 +1931,7 @@ func (x *ExplainJobRequest) String() string {
 func (*ExplainJobRequest) ProtoMessage() {}
 
 func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[20]
+	mi := &file_llmos_v1_api_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1892,7 +1944,7 @@ func (x *ExplainJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainJobRequest.ProtoReflect.Descriptor instead.
 func (*ExplainJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExplainJobRequest) GetJobId() string {
@@ -1953,7 +2005,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2017,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[21]
+	mi := &file_llmos_v1_api_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2030,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Explanation) GetJobId() string {
@@ -2130,7 +2182,7 @@ type FailureGroup struct {
 
 func (x *FailureGroup) Reset() {
 	*x = FailureGroup{}
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2194,7 @@ func (x *FailureGroup) String() string {
 func (*FailureGroup) ProtoMessage() {}
 
 func (x *FailureGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[22]
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2207,7 @@ func (x *FailureGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
 func (*FailureGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FailureGroup) GetJobId() string {
@@ -2218,7 +2270,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2282,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2295,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -2286,7 +2338,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2350,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2363,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -2384,7 +2436,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2396,7 +2448,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2409,7 +2461,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -2457,7 +2509,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2521,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2534,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -2501,7 +2553,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2565,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2578,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -2564,7 +2616,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2628,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2641,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -2672,7 +2724,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2736,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2749,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -2725,7 +2777,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2789,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2802,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -2777,7 +2829,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +2841,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +2854,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -2828,7 +2880,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2840,7 +2892,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2853,7 +2905,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -2872,7 +2924,7 @@ type PlanReservationRequest struct {
 
 func (x *PlanReservationRequest) Reset() {
 	*x = PlanReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +2936,7 @@ func (x *PlanReservationRequest) String() string {
 func (*PlanReservationRequest) ProtoMessage() {}
 
 func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +2949,7 @@ func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationRequest.ProtoReflect.Descriptor instead.
 func (*PlanReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PlanReservationRequest) GetReservation() *Reservation {
@@ -2921,7 +2973,7 @@ type PlanReservationResponse struct {
 
 func (x *PlanReservationResponse) Reset() {
 	*x = PlanReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +2985,7 @@ func (x *PlanReservationResponse) String() string {
 func (*PlanReservationResponse) ProtoMessage() {}
 
 func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +2998,7 @@ func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationResponse.ProtoReflect.Descriptor instead.
 func (*PlanReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PlanReservationResponse) GetStoppedJobIds() []string {
@@ -2979,7 +3031,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3043,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3056,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -3023,7 +3075,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3035,7 +3087,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3048,7 +3100,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -3067,7 +3119,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3131,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3144,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -3111,7 +3163,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3175,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3188,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -3154,7 +3206,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3218,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3231,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 type ListReservationsResponse struct {
@@ -3191,7 +3243,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3203,7 +3255,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3216,7 +3268,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -3243,7 +3295,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3307,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3320,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -3316,15 +3368,15 @@ type ServerSecurity struct {
 	UnencryptedTransfers bool                   `protobuf:"varint,5,opt,name=unencrypted_transfers,json=unencryptedTransfers,proto3" json:"unencrypted_transfers,omitempty"` // The server runs with --bulk-seal none.
 	GatewayAddr          string                 `protobuf:"bytes,6,opt,name=gateway_addr,json=gatewayAddr,proto3" json:"gateway_addr,omitempty"`                             // host:port on which the gateway listens. Empty if there is no gateway.
 	GatewayUrl           string                 `protobuf:"bytes,7,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`                                // Base URL that the gateway advertises, if any.
-	GatewayTls           bool                   `protobuf:"varint,8,opt,name=gateway_tls,json=gatewayTls,proto3" json:"gateway_tls,omitempty"`
-	GatewayKeysOptional  bool                   `protobuf:"varint,9,opt,name=gateway_keys_optional,json=gatewayKeysOptional,proto3" json:"gateway_keys_optional,omitempty"` // Programs on the server's host need no API key.
+	GatewayTls           bool                   `protobuf:"varint,8,opt,name=gateway_tls,json=gatewayTls,proto3" json:"gateway_tls,omitempty"`                               // The gateway requires TLS from other hosts.
+	GatewayKeysOptional  bool                   `protobuf:"varint,9,opt,name=gateway_keys_optional,json=gatewayKeysOptional,proto3" json:"gateway_keys_optional,omitempty"`  // The owner's programs on the server's host need no API key.
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3388,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3401,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -3423,7 +3475,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3435,7 +3487,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3448,7 +3500,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -3463,7 +3515,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3527,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3540,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -3531,7 +3583,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3595,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3608,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -3623,7 +3675,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3687,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3700,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -3660,7 +3712,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3672,7 +3724,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3685,7 +3737,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -3705,7 +3757,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +3769,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +3782,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -3769,7 +3821,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +3833,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +3846,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -3854,7 +3906,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3918,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3931,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -3929,7 +3981,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +3993,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4006,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -3997,7 +4049,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4009,7 +4061,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4022,7 +4074,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -4105,7 +4157,7 @@ type CheckpointProtection struct {
 
 func (x *CheckpointProtection) Reset() {
 	*x = CheckpointProtection{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4169,7 @@ func (x *CheckpointProtection) String() string {
 func (*CheckpointProtection) ProtoMessage() {}
 
 func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4182,7 @@ func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
 func (*CheckpointProtection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
@@ -4170,7 +4222,7 @@ type ProtectedCheckpoint struct {
 
 func (x *ProtectedCheckpoint) Reset() {
 	*x = ProtectedCheckpoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4182,7 +4234,7 @@ func (x *ProtectedCheckpoint) String() string {
 func (*ProtectedCheckpoint) ProtoMessage() {}
 
 func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4195,7 +4247,7 @@ func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
 func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ProtectedCheckpoint) GetStep() int64 {
@@ -4258,7 +4310,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4322,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4335,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -4380,7 +4432,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4444,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4457,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -4433,7 +4485,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4445,7 +4497,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4458,7 +4510,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -4503,7 +4555,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4515,7 +4567,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4528,7 +4580,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -4608,7 +4660,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4620,7 +4672,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4633,7 +4685,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -4675,7 +4727,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4687,7 +4739,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4700,7 +4752,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -4730,7 +4782,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +4794,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +4807,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -4807,7 +4859,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +4871,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +4884,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -4867,7 +4919,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4879,7 +4931,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4892,7 +4944,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4928,7 +4980,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4940,7 +4992,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4953,7 +5005,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -5007,7 +5059,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5019,7 +5071,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5032,7 +5084,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -5075,7 +5127,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5087,7 +5139,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5100,7 +5152,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Series) GetName() string {
@@ -5182,7 +5234,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5194,7 +5246,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5207,7 +5259,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -5249,7 +5301,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5261,7 +5313,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5274,7 +5326,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -5337,7 +5389,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5349,7 +5401,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5362,7 +5414,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Run) GetJobId() string {
@@ -5437,7 +5489,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5449,7 +5501,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5462,7 +5514,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -5501,7 +5553,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5513,7 +5565,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5526,7 +5578,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -5623,7 +5675,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5635,7 +5687,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5648,7 +5700,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *TimePart) GetName() string {
@@ -5690,7 +5742,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5702,7 +5754,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5715,7 +5767,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -5763,7 +5815,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5775,7 +5827,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5788,7 +5840,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -5825,7 +5877,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5837,7 +5889,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5850,7 +5902,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5917,7 +5969,7 @@ type SlurmNodeFilter struct {
 
 func (x *SlurmNodeFilter) Reset() {
 	*x = SlurmNodeFilter{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5929,7 +5981,7 @@ func (x *SlurmNodeFilter) String() string {
 func (*SlurmNodeFilter) ProtoMessage() {}
 
 func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5942,7 +5994,7 @@ func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlurmNodeFilter.ProtoReflect.Descriptor instead.
 func (*SlurmNodeFilter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SlurmNodeFilter) GetNodes() []string {
@@ -6023,7 +6075,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6035,7 +6087,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6048,7 +6100,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -6158,7 +6210,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6222,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6235,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -6236,7 +6288,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6248,7 +6300,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6261,7 +6313,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -6297,7 +6349,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6309,7 +6361,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6322,7 +6374,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -6356,7 +6408,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6368,7 +6420,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6381,7 +6433,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -6422,7 +6474,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6434,7 +6486,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6447,7 +6499,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -6499,7 +6551,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6511,7 +6563,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6524,7 +6576,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -6672,9 +6724,15 @@ type ClusterStatus struct {
 	Protocol uint32 `protobuf:"varint,75,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Progress of the state version upgrade. Set only by the leader.
 	Upgrade *Upgrade `protobuf:"bytes,76,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
-	// Base URLs of the gateways that reported recently, such as http://10.0.0.1:7380. Set only by the
+	// Base URLs of the gateways that reported recently, such as https://10.0.0.1:7380. Set only by the
 	// leader.
 	Gateways []string `protobuf:"bytes,70,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	// PEM certificates of the cluster's CAs, which issue the gateways' certificates. Not set if the
+	// request sets local.
+	GatewayCa string `protobuf:"bytes,3710,opt,name=gateway_ca,json=gatewayCa,proto3" json:"gateway_ca,omitempty"`
+	// Base URL of a gateway that runs with --gateway-cert, with a name from that certificate. Set only
+	// by the leader.
+	GatewayPublicUrl string `protobuf:"bytes,3711,opt,name=gateway_public_url,json=gatewayPublicUrl,proto3" json:"gateway_public_url,omitempty"`
 	// The most recent events that concern no job or node, oldest first. Set only if the request sets
 	// events.
 	Events []*Event `protobuf:"bytes,110,rep,name=events,proto3" json:"events,omitempty"`
@@ -6723,7 +6781,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6735,7 +6793,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6748,7 +6806,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -6933,6 +6991,20 @@ func (x *ClusterStatus) GetGateways() []string {
 	return nil
 }
 
+func (x *ClusterStatus) GetGatewayCa() string {
+	if x != nil {
+		return x.GatewayCa
+	}
+	return ""
+}
+
+func (x *ClusterStatus) GetGatewayPublicUrl() string {
+	if x != nil {
+		return x.GatewayPublicUrl
+	}
+	return ""
+}
+
 func (x *ClusterStatus) GetEvents() []*Event {
 	if x != nil {
 		return x.Events
@@ -7084,7 +7156,7 @@ type UnfitNode struct {
 
 func (x *UnfitNode) Reset() {
 	*x = UnfitNode{}
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7096,7 +7168,7 @@ func (x *UnfitNode) String() string {
 func (*UnfitNode) ProtoMessage() {}
 
 func (x *UnfitNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7109,7 +7181,7 @@ func (x *UnfitNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnfitNode.ProtoReflect.Descriptor instead.
 func (*UnfitNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *UnfitNode) GetName() string {
@@ -7153,7 +7225,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7165,7 +7237,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7178,7 +7250,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -7238,7 +7310,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7250,7 +7322,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7263,7 +7335,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -7285,7 +7357,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7297,7 +7369,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7310,7 +7382,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -7356,7 +7428,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7440,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7453,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -7415,7 +7487,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[90]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7427,7 +7499,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[90]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7440,7 +7512,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -7485,7 +7557,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[91]
+	mi := &file_llmos_v1_api_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7497,7 +7569,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[91]
+	mi := &file_llmos_v1_api_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7510,7 +7582,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -7590,7 +7662,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[92]
+	mi := &file_llmos_v1_api_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7602,7 +7674,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[92]
+	mi := &file_llmos_v1_api_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7615,7 +7687,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{92}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -7657,7 +7729,11 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/hooks.proto\x1a\x1allmos/v1/interactive.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/workdir.proto\"\xa7\x02\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/hooks.proto\x1a\x1allmos/v1/interactive.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x13llmos/v1/pool.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/workdir.proto\"c\n" +
+	"\x1eIssueGatewayCertificateRequest\x12\x1f\n" +
+	"\acsr_der\x18\x01 \x01(\fB\x06\x80\x99\x19\x80\x80\x04R\x06csrDer\x12 \n" +
+	"\x05hosts\x18\x02 \x03(\tB\n" +
+	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\x05hosts\"\xa7\x02\n" +
 	"\x10SubmitJobRequest\x12$\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\x12%\n" +
@@ -8177,7 +8253,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\bsecurity\x18\xb0\t \x01(\v2\x18.llmos.v1.ServerSecurityR\bsecurity\x12\x13\n" +
 	"\x04host\x18\xb4\x10 \x01(\tR\x04host\x12\x18\n" +
 	"\aboot_id\x18\xb5\x10 \x01(\tR\x06bootId\x12\x1d\n" +
-	"\taddresses\x18\xf0\x15 \x03(\tR\taddresses\"\x93\x0e\n" +
+	"\taddresses\x18\xf0\x15 \x03(\tR\taddresses\"\xe2\x0e\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8211,7 +8287,10 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\fupgrade_held\x18J \x01(\bR\vupgradeHeld\x12\x1a\n" +
 	"\bprotocol\x18K \x01(\rR\bprotocol\x12+\n" +
 	"\aupgrade\x18L \x01(\v2\x11.llmos.v1.UpgradeR\aupgrade\x12\x1a\n" +
-	"\bgateways\x18F \x03(\tR\bgateways\x12'\n" +
+	"\bgateways\x18F \x03(\tR\bgateways\x12\x1e\n" +
+	"\n" +
+	"gateway_ca\x18\xfe\x1c \x01(\tR\tgatewayCa\x12-\n" +
+	"\x12gateway_public_url\x18\xff\x1c \x01(\tR\x10gatewayPublicUrl\x12'\n" +
 	"\x06events\x18n \x03(\v2\x0f.llmos.v1.EventR\x06events\x12\x1a\n" +
 	"\bclock_ms\x18\xd6\x02 \x01(\x03R\aclockMs\x12%\n" +
 	"\x0eclock_ahead_ms\x18\xd7\x02 \x01(\x03R\fclockAheadMs\x12%\n" +
@@ -8301,7 +8380,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xa0B\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\x90C\n" +
 	"\x0eClusterService\x12i\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"#\xe2\x92\x19\x04\b\x01\x10\f\xea\x92\x19\x04\b\x02\x10\x02\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12s\n" +
 	"\n" +
@@ -8393,7 +8472,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0eConnectReplica\x12\x16.llmos.v1.ForwardInput\x1a\x17.llmos.v1.ForwardOutput\"\x10\xe2\x92\x19\x04\b\x01\x10\n" +
 	"\xea\x92\x19\x04\b\x01\x10\x01(\x010\x01\x12b\n" +
 	"\rReportTraffic\x12\x1e.llmos.v1.ReportTrafficRequest\x1a\x1f.llmos.v1.ReportTrafficResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\n" +
-	"\xea\x92\x19\x04\b\x02\x10\x02B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\xea\x92\x19\x04\b\x02\x10\x02\x12n\n" +
+	"\x17IssueGatewayCertificate\x12(.llmos.v1.IssueGatewayCertificateRequest\x1a\x17.llmos.v1.RenewResponse\"\x10\xe2\x92\x19\x04\b\x01\x10\n" +
+	"\xea\x92\x19\x04\b\x01\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_api_proto_rawDescOnce sync.Once
@@ -8408,461 +8489,465 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
 var file_llmos_v1_api_proto_goTypes = []any{
-	(ProblemKind)(0),                   // 0: llmos.v1.ProblemKind
-	(SecuritySeverity)(0),              // 1: llmos.v1.SecuritySeverity
-	(CheckpointState)(0),               // 2: llmos.v1.CheckpointState
-	(*SubmitJobRequest)(nil),           // 3: llmos.v1.SubmitJobRequest
-	(*RollbackServiceRequest)(nil),     // 4: llmos.v1.RollbackServiceRequest
-	(*SubmitJobResponse)(nil),          // 5: llmos.v1.SubmitJobResponse
-	(*SubmitJobsRequest)(nil),          // 6: llmos.v1.SubmitJobsRequest
-	(*SubmitJobsResponse)(nil),         // 7: llmos.v1.SubmitJobsResponse
-	(*SubmittedJob)(nil),               // 8: llmos.v1.SubmittedJob
-	(*GetJobRequest)(nil),              // 9: llmos.v1.GetJobRequest
-	(*JobView)(nil),                    // 10: llmos.v1.JobView
-	(*Problem)(nil),                    // 11: llmos.v1.Problem
-	(*ReplicaView)(nil),                // 12: llmos.v1.ReplicaView
-	(*Stall)(nil),                      // 13: llmos.v1.Stall
-	(*ListJobsRequest)(nil),            // 14: llmos.v1.ListJobsRequest
-	(*SlurmJobFilter)(nil),             // 15: llmos.v1.SlurmJobFilter
-	(*ListJobsResponse)(nil),           // 16: llmos.v1.ListJobsResponse
-	(*StopJobRequest)(nil),             // 17: llmos.v1.StopJobRequest
-	(*StopJobResponse)(nil),            // 18: llmos.v1.StopJobResponse
-	(*StopJobsRequest)(nil),            // 19: llmos.v1.StopJobsRequest
-	(*StopJobsResponse)(nil),           // 20: llmos.v1.StopJobsResponse
-	(*DeleteJobsRequest)(nil),          // 21: llmos.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),         // 22: llmos.v1.DeleteJobsResponse
-	(*ExplainJobRequest)(nil),          // 23: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                // 24: llmos.v1.Explanation
-	(*FailureGroup)(nil),               // 25: llmos.v1.FailureGroup
-	(*PlanJobRequest)(nil),             // 26: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),            // 27: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                // 28: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),          // 29: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),         // 30: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                  // 31: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),           // 32: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),          // 33: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),           // 34: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),          // 35: llmos.v1.ListUsageResponse
-	(*PlanReservationRequest)(nil),     // 36: llmos.v1.PlanReservationRequest
-	(*PlanReservationResponse)(nil),    // 37: llmos.v1.PlanReservationResponse
-	(*CreateReservationRequest)(nil),   // 38: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),  // 39: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),   // 40: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),  // 41: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),    // 42: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),   // 43: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),        // 44: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),             // 45: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),       // 46: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),             // 47: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),            // 48: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),  // 49: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),  // 50: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil), // 51: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),           // 52: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 53: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),     // 54: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),    // 55: llmos.v1.ListCheckpointsResponse
-	(*CheckpointProtection)(nil),       // 56: llmos.v1.CheckpointProtection
-	(*ProtectedCheckpoint)(nil),        // 57: llmos.v1.ProtectedCheckpoint
-	(*CheckpointView)(nil),             // 58: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),         // 59: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                   // 60: llmos.v1.Forecast
-	(*ForecastSeries)(nil),             // 61: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),              // 62: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),        // 63: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                    // 64: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),          // 65: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),         // 66: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),           // 67: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),          // 68: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                     // 69: llmos.v1.Series
-	(*ListRunsRequest)(nil),            // 70: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),           // 71: llmos.v1.ListRunsResponse
-	(*Run)(nil),                        // 72: llmos.v1.Run
-	(*GetReportRequest)(nil),           // 73: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                  // 74: llmos.v1.JobReport
-	(*TimePart)(nil),                   // 75: llmos.v1.TimePart
-	(*TimeLoss)(nil),                   // 76: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),            // 77: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),           // 78: llmos.v1.ListNodesRequest
-	(*SlurmNodeFilter)(nil),            // 79: llmos.v1.SlurmNodeFilter
-	(*NodeView)(nil),                   // 80: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),          // 81: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),          // 82: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 83: llmos.v1.RemoveNodeResponse
-	(*ContentHealth)(nil),              // 84: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),           // 85: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 86: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 87: llmos.v1.ClusterStatus
-	(*UnfitNode)(nil),                  // 88: llmos.v1.UnfitNode
-	(*Upgrade)(nil),                    // 89: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 90: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 91: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 92: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 93: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 94: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 95: llmos.v1.CreateJoinTokenResponse
-	nil,                                // 96: llmos.v1.Run.ParametersEntry
-	nil,                                // 97: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                    // 98: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 99: llmos.v1.Fault
-	(*Job)(nil),                        // 100: llmos.v1.Job
-	(*Attempt)(nil),                    // 101: llmos.v1.Attempt
-	(*Task)(nil),                       // 102: llmos.v1.Task
-	(*Allocation)(nil),                 // 103: llmos.v1.Allocation
-	(*Progress)(nil),                   // 104: llmos.v1.Progress
-	(*Event)(nil),                      // 105: llmos.v1.Event
-	(*ServiceView)(nil),                // 106: llmos.v1.ServiceView
-	(*MetricSummary)(nil),              // 107: llmos.v1.MetricSummary
-	(*SiteRun)(nil),                    // 108: llmos.v1.SiteRun
-	(JobState)(0),                      // 109: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 110: llmos.v1.ReplicaStatus
-	(*JobDeletion)(nil),                // 111: llmos.v1.JobDeletion
-	(*RoundsReport)(nil),               // 112: llmos.v1.RoundsReport
-	(*Queue)(nil),                      // 113: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 114: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 115: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 116: llmos.v1.Reservation
-	(NetworkReach)(0),                  // 117: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),            // 118: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),             // 119: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                // 120: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                // 121: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),             // 122: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                 // 123: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 124: llmos.v1.JobChange
-	(MetricGoal)(0),                    // 125: llmos.v1.MetricGoal
-	(*Node)(nil),                       // 126: llmos.v1.Node
-	(*NodeAccount)(nil),                // 127: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 128: llmos.v1.NodeSample
-	(*PoolView)(nil),                   // 129: llmos.v1.PoolView
-	(*HookStatus)(nil),                 // 130: llmos.v1.HookStatus
-	(MemberRole)(0),                    // 131: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 132: llmos.v1.AccessRole
-	(*NodePresets)(nil),                // 133: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),           // 134: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 135: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 136: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 137: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),             // 138: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),          // 139: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),           // 140: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),       // 141: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 142: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 143: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 144: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),        // 145: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),      // 146: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),        // 147: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),           // 148: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 149: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 150: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 151: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 152: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),        // 153: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),         // 154: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),        // 155: llmos.v1.ResizeVolumeRequest
-	(*SaveVolumeRequest)(nil),          // 156: llmos.v1.SaveVolumeRequest
-	(*RecoverVolumeRequest)(nil),       // 157: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),        // 158: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),           // 159: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 160: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 161: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),         // 162: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),        // 163: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 164: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 165: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 166: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 167: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 168: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 169: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 170: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 171: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 172: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),            // 173: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),         // 174: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),          // 175: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),      // 176: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 177: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 178: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 179: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),       // 180: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),     // 181: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),       // 182: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),          // 183: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 184: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 185: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 186: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 187: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                 // 188: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),        // 189: llmos.v1.ListVolumesResponse
-	(*SaveVolumeResponse)(nil),         // 190: llmos.v1.SaveVolumeResponse
-	(*RecoverVolumeResponse)(nil),      // 191: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),       // 192: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),          // 193: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 194: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 195: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),        // 196: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),       // 197: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 198: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 199: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 200: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 201: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 202: llmos.v1.ReportTrafficResponse
+	(ProblemKind)(0),                       // 0: llmos.v1.ProblemKind
+	(SecuritySeverity)(0),                  // 1: llmos.v1.SecuritySeverity
+	(CheckpointState)(0),                   // 2: llmos.v1.CheckpointState
+	(*IssueGatewayCertificateRequest)(nil), // 3: llmos.v1.IssueGatewayCertificateRequest
+	(*SubmitJobRequest)(nil),               // 4: llmos.v1.SubmitJobRequest
+	(*RollbackServiceRequest)(nil),         // 5: llmos.v1.RollbackServiceRequest
+	(*SubmitJobResponse)(nil),              // 6: llmos.v1.SubmitJobResponse
+	(*SubmitJobsRequest)(nil),              // 7: llmos.v1.SubmitJobsRequest
+	(*SubmitJobsResponse)(nil),             // 8: llmos.v1.SubmitJobsResponse
+	(*SubmittedJob)(nil),                   // 9: llmos.v1.SubmittedJob
+	(*GetJobRequest)(nil),                  // 10: llmos.v1.GetJobRequest
+	(*JobView)(nil),                        // 11: llmos.v1.JobView
+	(*Problem)(nil),                        // 12: llmos.v1.Problem
+	(*ReplicaView)(nil),                    // 13: llmos.v1.ReplicaView
+	(*Stall)(nil),                          // 14: llmos.v1.Stall
+	(*ListJobsRequest)(nil),                // 15: llmos.v1.ListJobsRequest
+	(*SlurmJobFilter)(nil),                 // 16: llmos.v1.SlurmJobFilter
+	(*ListJobsResponse)(nil),               // 17: llmos.v1.ListJobsResponse
+	(*StopJobRequest)(nil),                 // 18: llmos.v1.StopJobRequest
+	(*StopJobResponse)(nil),                // 19: llmos.v1.StopJobResponse
+	(*StopJobsRequest)(nil),                // 20: llmos.v1.StopJobsRequest
+	(*StopJobsResponse)(nil),               // 21: llmos.v1.StopJobsResponse
+	(*DeleteJobsRequest)(nil),              // 22: llmos.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),             // 23: llmos.v1.DeleteJobsResponse
+	(*ExplainJobRequest)(nil),              // 24: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                    // 25: llmos.v1.Explanation
+	(*FailureGroup)(nil),                   // 26: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),                 // 27: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),                // 28: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                    // 29: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),              // 30: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),             // 31: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                      // 32: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),               // 33: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),              // 34: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),               // 35: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),              // 36: llmos.v1.ListUsageResponse
+	(*PlanReservationRequest)(nil),         // 37: llmos.v1.PlanReservationRequest
+	(*PlanReservationResponse)(nil),        // 38: llmos.v1.PlanReservationResponse
+	(*CreateReservationRequest)(nil),       // 39: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),      // 40: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),       // 41: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),      // 42: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),        // 43: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),       // 44: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),            // 45: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),                 // 46: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),           // 47: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),                 // 48: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),                // 49: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),      // 50: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),      // 51: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil),     // 52: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),               // 53: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),              // 54: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),         // 55: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),        // 56: llmos.v1.ListCheckpointsResponse
+	(*CheckpointProtection)(nil),           // 57: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),            // 58: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),                 // 59: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),             // 60: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                       // 61: llmos.v1.Forecast
+	(*ForecastSeries)(nil),                 // 62: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),                  // 63: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),            // 64: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                        // 65: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),              // 66: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),             // 67: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),               // 68: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),              // 69: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                         // 70: llmos.v1.Series
+	(*ListRunsRequest)(nil),                // 71: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),               // 72: llmos.v1.ListRunsResponse
+	(*Run)(nil),                            // 73: llmos.v1.Run
+	(*GetReportRequest)(nil),               // 74: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                      // 75: llmos.v1.JobReport
+	(*TimePart)(nil),                       // 76: llmos.v1.TimePart
+	(*TimeLoss)(nil),                       // 77: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),                // 78: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),               // 79: llmos.v1.ListNodesRequest
+	(*SlurmNodeFilter)(nil),                // 80: llmos.v1.SlurmNodeFilter
+	(*NodeView)(nil),                       // 81: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),              // 82: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),              // 83: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),             // 84: llmos.v1.RemoveNodeResponse
+	(*ContentHealth)(nil),                  // 85: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),               // 86: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),                   // 87: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),                  // 88: llmos.v1.ClusterStatus
+	(*UnfitNode)(nil),                      // 89: llmos.v1.UnfitNode
+	(*Upgrade)(nil),                        // 90: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),           // 91: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),            // 92: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),           // 93: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),             // 94: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),         // 95: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),        // 96: llmos.v1.CreateJoinTokenResponse
+	nil,                                    // 97: llmos.v1.Run.ParametersEntry
+	nil,                                    // 98: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                        // 99: llmos.v1.JobSpec
+	(*Fault)(nil),                          // 100: llmos.v1.Fault
+	(*Job)(nil),                            // 101: llmos.v1.Job
+	(*Attempt)(nil),                        // 102: llmos.v1.Attempt
+	(*Task)(nil),                           // 103: llmos.v1.Task
+	(*Allocation)(nil),                     // 104: llmos.v1.Allocation
+	(*Progress)(nil),                       // 105: llmos.v1.Progress
+	(*Event)(nil),                          // 106: llmos.v1.Event
+	(*ServiceView)(nil),                    // 107: llmos.v1.ServiceView
+	(*MetricSummary)(nil),                  // 108: llmos.v1.MetricSummary
+	(*SiteRun)(nil),                        // 109: llmos.v1.SiteRun
+	(JobState)(0),                          // 110: llmos.v1.JobState
+	(*ReplicaStatus)(nil),                  // 111: llmos.v1.ReplicaStatus
+	(*JobDeletion)(nil),                    // 112: llmos.v1.JobDeletion
+	(*RoundsReport)(nil),                   // 113: llmos.v1.RoundsReport
+	(*Queue)(nil),                          // 114: llmos.v1.Queue
+	(*QuotaLimit)(nil),                     // 115: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                       // 116: llmos.v1.UsageDay
+	(*Reservation)(nil),                    // 117: llmos.v1.Reservation
+	(NetworkReach)(0),                      // 118: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),                // 119: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),                 // 120: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                    // 121: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                    // 122: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),                 // 123: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                     // 124: llmos.v1.Checkpoint
+	(*JobChange)(nil),                      // 125: llmos.v1.JobChange
+	(MetricGoal)(0),                        // 126: llmos.v1.MetricGoal
+	(*Node)(nil),                           // 127: llmos.v1.Node
+	(*NodeAccount)(nil),                    // 128: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                     // 129: llmos.v1.NodeSample
+	(*PoolView)(nil),                       // 130: llmos.v1.PoolView
+	(*HookStatus)(nil),                     // 131: llmos.v1.HookStatus
+	(MemberRole)(0),                        // 132: llmos.v1.MemberRole
+	(AccessRole)(0),                        // 133: llmos.v1.AccessRole
+	(*NodePresets)(nil),                    // 134: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),               // 135: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),                // 136: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                      // 137: llmos.v1.ExecInput
+	(*ForwardInput)(nil),                   // 138: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),                 // 139: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),              // 140: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),               // 141: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),           // 142: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),           // 143: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),             // 144: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),         // 145: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),            // 146: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),          // 147: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),            // 148: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),               // 149: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),             // 150: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),            // 151: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),          // 152: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),          // 153: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),            // 154: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),             // 155: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),            // 156: llmos.v1.ResizeVolumeRequest
+	(*SaveVolumeRequest)(nil),              // 157: llmos.v1.SaveVolumeRequest
+	(*RecoverVolumeRequest)(nil),           // 158: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),            // 159: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),               // 160: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),              // 161: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),                // 162: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),             // 163: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),            // 164: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),         // 165: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),          // 166: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),         // 167: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),             // 168: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),           // 169: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),              // 170: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                       // 171: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                     // 172: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),                  // 173: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),                // 174: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),             // 175: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),              // 176: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),          // 177: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),          // 178: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),            // 179: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),        // 180: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),           // 181: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),         // 182: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),           // 183: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),              // 184: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                    // 185: llmos.v1.ContentPart
+	(*FetchProgress)(nil),                  // 186: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),         // 187: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),         // 188: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                     // 189: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),            // 190: llmos.v1.ListVolumesResponse
+	(*SaveVolumeResponse)(nil),             // 191: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeResponse)(nil),          // 192: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),           // 193: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),              // 194: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),             // 195: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),               // 196: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),            // 197: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),           // 198: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),        // 199: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),         // 200: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),        // 201: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),                  // 202: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),          // 203: llmos.v1.ReportTrafficResponse
+	(*RenewResponse)(nil),                  // 204: llmos.v1.RenewResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	98,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
-	3,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
-	8,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
-	5,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	99,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	100, // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	101, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	102, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	103, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	104, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	105, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	106, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
-	12,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
-	13,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
-	11,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	107, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
-	108, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
+	99,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	4,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
+	9,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
+	6,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
+	100, // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	101, // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	102, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	103, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	104, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	105, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	106, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	107, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	13,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
+	14,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
+	12,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
+	108, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	109, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
 	0,   // 17: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	109, // 18: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	110, // 19: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	109, // 20: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	15,  // 21: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
-	10,  // 22: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	18,  // 23: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	111, // 24: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
-	109, // 25: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	105, // 26: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	56,  // 27: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	11,  // 28: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	25,  // 29: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	24,  // 30: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	112, // 31: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
-	98,  // 32: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	28,  // 33: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	24,  // 34: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	24,  // 35: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	31,  // 36: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	113, // 37: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	114, // 38: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	44,  // 39: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	113, // 40: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	115, // 41: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	116, // 42: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	116, // 43: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	116, // 44: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	117, // 45: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	48,  // 46: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	110, // 18: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	111, // 19: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	110, // 20: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	16,  // 21: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
+	11,  // 22: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	19,  // 23: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
+	112, // 24: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
+	110, // 25: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	106, // 26: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	57,  // 27: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	12,  // 28: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	26,  // 29: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	25,  // 30: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	113, // 31: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
+	99,  // 32: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	29,  // 33: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	25,  // 34: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	25,  // 35: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	32,  // 36: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	114, // 37: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	115, // 38: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	45,  // 39: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	114, // 40: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	116, // 41: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	117, // 42: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	117, // 43: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	117, // 44: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	118, // 45: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	49,  // 46: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
 	1,   // 47: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	118, // 48: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	119, // 49: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	120, // 50: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	121, // 51: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	58,  // 52: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	105, // 53: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	122, // 54: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	56,  // 55: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	57,  // 56: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	57,  // 57: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	119, // 48: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	120, // 49: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	121, // 50: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	122, // 51: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	59,  // 52: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	106, // 53: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	123, // 54: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	57,  // 55: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	58,  // 56: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	58,  // 57: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
 	2,   // 58: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	123, // 59: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	61,  // 60: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	62,  // 61: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	62,  // 62: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	124, // 63: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	10,  // 64: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	69,  // 65: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	125, // 66: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	72,  // 67: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	125, // 68: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	109, // 69: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	96,  // 70: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	107, // 71: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	11,  // 72: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	75,  // 73: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	76,  // 74: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	75,  // 75: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	79,  // 76: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	126, // 77: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	127, // 78: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	128, // 79: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	103, // 80: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	105, // 81: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	119, // 82: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	121, // 83: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	80,  // 84: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	119, // 85: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	121, // 86: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	119, // 87: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	119, // 88: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	119, // 89: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	45,  // 90: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	86,  // 91: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	89,  // 92: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	105, // 93: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	84,  // 94: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	97,  // 95: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	129, // 96: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	130, // 97: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	88,  // 98: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
-	131, // 99: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	132, // 100: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	133, // 101: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	3,   // 102: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	6,   // 103: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	9,   // 104: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	14,  // 105: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	17,  // 106: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	19,  // 107: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	21,  // 108: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
-	134, // 109: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	65,  // 110: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	23,  // 111: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	77,  // 112: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	63,  // 113: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	135, // 114: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	67,  // 115: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	70,  // 116: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	73,  // 117: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	136, // 118: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	137, // 119: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	78,  // 120: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	82,  // 121: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	85,  // 122: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	94,  // 123: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	26,  // 124: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	29,  // 125: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	32,  // 126: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	34,  // 127: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	38,  // 128: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	36,  // 129: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	40,  // 130: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	42,  // 131: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	138, // 132: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	139, // 133: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	140, // 134: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	49,  // 135: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	50,  // 136: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	46,  // 137: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	52,  // 138: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	141, // 139: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	54,  // 140: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	142, // 141: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	143, // 142: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	144, // 143: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	145, // 144: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	146, // 145: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	147, // 146: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	148, // 147: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	149, // 148: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	150, // 149: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	151, // 150: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	152, // 151: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	153, // 152: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	154, // 153: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	155, // 154: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	156, // 155: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
-	157, // 156: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	158, // 157: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	59,  // 158: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	159, // 159: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	160, // 160: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	161, // 161: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	162, // 162: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	163, // 163: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	4,   // 164: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	164, // 165: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	165, // 166: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	166, // 167: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	90,  // 168: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	93,  // 169: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	91,  // 170: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	167, // 171: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	137, // 172: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	168, // 173: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	5,   // 174: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	7,   // 175: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	10,  // 176: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	16,  // 177: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	18,  // 178: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	20,  // 179: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	22,  // 180: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	169, // 181: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	66,  // 182: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	24,  // 183: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	10,  // 184: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	64,  // 185: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	170, // 186: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	68,  // 187: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	71,  // 188: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	74,  // 189: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	171, // 190: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	172, // 191: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	81,  // 192: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	83,  // 193: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	87,  // 194: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	95,  // 195: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	27,  // 196: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	30,  // 197: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	33,  // 198: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	35,  // 199: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	39,  // 200: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	37,  // 201: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	41,  // 202: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	43,  // 203: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	173, // 204: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	174, // 205: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	175, // 206: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	118, // 207: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	51,  // 208: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	47,  // 209: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	53,  // 210: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	176, // 211: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	55,  // 212: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	177, // 213: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	178, // 214: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	179, // 215: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	180, // 216: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	181, // 217: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	182, // 218: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	183, // 219: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	184, // 220: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	185, // 221: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	186, // 222: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	187, // 223: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	188, // 224: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	189, // 225: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	188, // 226: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	190, // 227: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
-	191, // 228: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	192, // 229: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	60,  // 230: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	193, // 231: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	194, // 232: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	195, // 233: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	196, // 234: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	197, // 235: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	5,   // 236: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	198, // 237: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	199, // 238: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	200, // 239: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	89,  // 240: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	89,  // 241: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	92,  // 242: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	201, // 243: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	172, // 244: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	202, // 245: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	174, // [174:246] is the sub-list for method output_type
-	102, // [102:174] is the sub-list for method input_type
+	124, // 59: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	62,  // 60: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	63,  // 61: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	63,  // 62: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	125, // 63: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	11,  // 64: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	70,  // 65: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	126, // 66: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	73,  // 67: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	126, // 68: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	110, // 69: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	97,  // 70: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	108, // 71: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	12,  // 72: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	76,  // 73: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	77,  // 74: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	76,  // 75: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	80,  // 76: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	127, // 77: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	128, // 78: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	129, // 79: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	104, // 80: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	106, // 81: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	120, // 82: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	122, // 83: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	81,  // 84: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	120, // 85: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	122, // 86: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	120, // 87: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	120, // 88: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	120, // 89: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	46,  // 90: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	87,  // 91: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	90,  // 92: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	106, // 93: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	85,  // 94: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	98,  // 95: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	130, // 96: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	131, // 97: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	89,  // 98: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
+	132, // 99: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	133, // 100: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	134, // 101: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	4,   // 102: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	7,   // 103: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	10,  // 104: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	15,  // 105: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	18,  // 106: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	20,  // 107: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	22,  // 108: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	135, // 109: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	66,  // 110: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	24,  // 111: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	78,  // 112: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	64,  // 113: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	136, // 114: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	68,  // 115: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	71,  // 116: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	74,  // 117: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	137, // 118: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	138, // 119: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	79,  // 120: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	83,  // 121: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	86,  // 122: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	95,  // 123: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	27,  // 124: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	30,  // 125: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	33,  // 126: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	35,  // 127: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	39,  // 128: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	37,  // 129: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	41,  // 130: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	43,  // 131: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	139, // 132: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	140, // 133: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	141, // 134: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	50,  // 135: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	51,  // 136: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	47,  // 137: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	53,  // 138: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	142, // 139: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	55,  // 140: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	143, // 141: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	144, // 142: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	145, // 143: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	146, // 144: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	147, // 145: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	148, // 146: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	149, // 147: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	150, // 148: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	151, // 149: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	152, // 150: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	153, // 151: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	154, // 152: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	155, // 153: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	156, // 154: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	157, // 155: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
+	158, // 156: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	159, // 157: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	60,  // 158: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	160, // 159: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	161, // 160: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	162, // 161: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	163, // 162: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	164, // 163: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	5,   // 164: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	165, // 165: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	166, // 166: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	167, // 167: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	91,  // 168: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	94,  // 169: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	92,  // 170: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	168, // 171: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	138, // 172: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	169, // 173: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	3,   // 174: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
+	6,   // 175: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	8,   // 176: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	11,  // 177: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	17,  // 178: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	19,  // 179: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	21,  // 180: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	23,  // 181: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	170, // 182: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	67,  // 183: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	25,  // 184: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	11,  // 185: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	65,  // 186: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	171, // 187: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	69,  // 188: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	72,  // 189: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	75,  // 190: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	172, // 191: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	173, // 192: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	82,  // 193: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	84,  // 194: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	88,  // 195: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	96,  // 196: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	28,  // 197: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	31,  // 198: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	34,  // 199: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	36,  // 200: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	40,  // 201: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	38,  // 202: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	42,  // 203: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	44,  // 204: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	174, // 205: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	175, // 206: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	176, // 207: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	119, // 208: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	52,  // 209: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	48,  // 210: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	54,  // 211: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	177, // 212: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	56,  // 213: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	178, // 214: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	179, // 215: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	180, // 216: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	181, // 217: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	182, // 218: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	183, // 219: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	184, // 220: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	185, // 221: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	186, // 222: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	187, // 223: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	188, // 224: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	189, // 225: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	190, // 226: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	189, // 227: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	191, // 228: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
+	192, // 229: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	193, // 230: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	61,  // 231: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	194, // 232: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	195, // 233: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	196, // 234: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	197, // 235: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	198, // 236: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	6,   // 237: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	199, // 238: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	200, // 239: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	201, // 240: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	90,  // 241: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	90,  // 242: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	93,  // 243: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	202, // 244: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	173, // 245: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	203, // 246: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	204, // 247: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
+	175, // [175:248] is the sub-list for method output_type
+	102, // [102:175] is the sub-list for method input_type
 	102, // [102:102] is the sub-list for extension type_name
 	102, // [102:102] is the sub-list for extension extendee
 	0,   // [0:102] is the sub-list for field type_name
@@ -8892,14 +8977,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_volume_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[64].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[65].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   95,
+			NumMessages:   96,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

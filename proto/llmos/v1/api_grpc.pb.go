@@ -22,78 +22,79 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ClusterService_SubmitJob_FullMethodName          = "/llmos.v1.ClusterService/SubmitJob"
-	ClusterService_SubmitJobs_FullMethodName         = "/llmos.v1.ClusterService/SubmitJobs"
-	ClusterService_GetJob_FullMethodName             = "/llmos.v1.ClusterService/GetJob"
-	ClusterService_ListJobs_FullMethodName           = "/llmos.v1.ClusterService/ListJobs"
-	ClusterService_StopJob_FullMethodName            = "/llmos.v1.ClusterService/StopJob"
-	ClusterService_StopJobs_FullMethodName           = "/llmos.v1.ClusterService/StopJobs"
-	ClusterService_DeleteJobs_FullMethodName         = "/llmos.v1.ClusterService/DeleteJobs"
-	ClusterService_SignalJob_FullMethodName          = "/llmos.v1.ClusterService/SignalJob"
-	ClusterService_UpdateJobs_FullMethodName         = "/llmos.v1.ClusterService/UpdateJobs"
-	ClusterService_ExplainJob_FullMethodName         = "/llmos.v1.ClusterService/ExplainJob"
-	ClusterService_WatchJob_FullMethodName           = "/llmos.v1.ClusterService/WatchJob"
-	ClusterService_WatchChanges_FullMethodName       = "/llmos.v1.ClusterService/WatchChanges"
-	ClusterService_ReadLogs_FullMethodName           = "/llmos.v1.ClusterService/ReadLogs"
-	ClusterService_GetSeries_FullMethodName          = "/llmos.v1.ClusterService/GetSeries"
-	ClusterService_ListRuns_FullMethodName           = "/llmos.v1.ClusterService/ListRuns"
-	ClusterService_GetReport_FullMethodName          = "/llmos.v1.ClusterService/GetReport"
-	ClusterService_Exec_FullMethodName               = "/llmos.v1.ClusterService/Exec"
-	ClusterService_Forward_FullMethodName            = "/llmos.v1.ClusterService/Forward"
-	ClusterService_ListNodes_FullMethodName          = "/llmos.v1.ClusterService/ListNodes"
-	ClusterService_RemoveNode_FullMethodName         = "/llmos.v1.ClusterService/RemoveNode"
-	ClusterService_GetStatus_FullMethodName          = "/llmos.v1.ClusterService/GetStatus"
-	ClusterService_CreateJoinToken_FullMethodName    = "/llmos.v1.ClusterService/CreateJoinToken"
-	ClusterService_PlanJob_FullMethodName            = "/llmos.v1.ClusterService/PlanJob"
-	ClusterService_ListQueues_FullMethodName         = "/llmos.v1.ClusterService/ListQueues"
-	ClusterService_SetQueues_FullMethodName          = "/llmos.v1.ClusterService/SetQueues"
-	ClusterService_ListUsage_FullMethodName          = "/llmos.v1.ClusterService/ListUsage"
-	ClusterService_CreateReservation_FullMethodName  = "/llmos.v1.ClusterService/CreateReservation"
-	ClusterService_PlanReservation_FullMethodName    = "/llmos.v1.ClusterService/PlanReservation"
-	ClusterService_RemoveReservation_FullMethodName  = "/llmos.v1.ClusterService/RemoveReservation"
-	ClusterService_ListReservations_FullMethodName   = "/llmos.v1.ClusterService/ListReservations"
-	ClusterService_SetPool_FullMethodName            = "/llmos.v1.ClusterService/SetPool"
-	ClusterService_RemovePool_FullMethodName         = "/llmos.v1.ClusterService/RemovePool"
-	ClusterService_ListPools_FullMethodName          = "/llmos.v1.ClusterService/ListPools"
-	ClusterService_GetSchedulerConfig_FullMethodName = "/llmos.v1.ClusterService/GetSchedulerConfig"
-	ClusterService_SetSchedulerConfig_FullMethodName = "/llmos.v1.ClusterService/SetSchedulerConfig"
-	ClusterService_CheckSecurity_FullMethodName      = "/llmos.v1.ClusterService/CheckSecurity"
-	ClusterService_DrainNode_FullMethodName          = "/llmos.v1.ClusterService/DrainNode"
-	ClusterService_ListTransfers_FullMethodName      = "/llmos.v1.ClusterService/ListTransfers"
-	ClusterService_ListCheckpoints_FullMethodName    = "/llmos.v1.ClusterService/ListCheckpoints"
-	ClusterService_ListArtifacts_FullMethodName      = "/llmos.v1.ClusterService/ListArtifacts"
-	ClusterService_PreparePush_FullMethodName        = "/llmos.v1.ClusterService/PreparePush"
-	ClusterService_PublishArtifact_FullMethodName    = "/llmos.v1.ClusterService/PublishArtifact"
-	ClusterService_ResolveInput_FullMethodName       = "/llmos.v1.ClusterService/ResolveInput"
-	ClusterService_InspectWorkdir_FullMethodName     = "/llmos.v1.ClusterService/InspectWorkdir"
-	ClusterService_CollectFiles_FullMethodName       = "/llmos.v1.ClusterService/CollectFiles"
-	ClusterService_SendContent_FullMethodName        = "/llmos.v1.ClusterService/SendContent"
-	ClusterService_ReadContent_FullMethodName        = "/llmos.v1.ClusterService/ReadContent"
-	ClusterService_FetchContent_FullMethodName       = "/llmos.v1.ClusterService/FetchContent"
-	ClusterService_ChangeArtifact_FullMethodName     = "/llmos.v1.ClusterService/ChangeArtifact"
-	ClusterService_RemoveArtifact_FullMethodName     = "/llmos.v1.ClusterService/RemoveArtifact"
-	ClusterService_CreateVolume_FullMethodName       = "/llmos.v1.ClusterService/CreateVolume"
-	ClusterService_ListVolumes_FullMethodName        = "/llmos.v1.ClusterService/ListVolumes"
-	ClusterService_ResizeVolume_FullMethodName       = "/llmos.v1.ClusterService/ResizeVolume"
-	ClusterService_SaveVolume_FullMethodName         = "/llmos.v1.ClusterService/SaveVolume"
-	ClusterService_RecoverVolume_FullMethodName      = "/llmos.v1.ClusterService/RecoverVolume"
-	ClusterService_RemoveVolume_FullMethodName       = "/llmos.v1.ClusterService/RemoveVolume"
-	ClusterService_GetForecast_FullMethodName        = "/llmos.v1.ClusterService/GetForecast"
-	ClusterService_DivideGPU_FullMethodName          = "/llmos.v1.ClusterService/DivideGPU"
-	ClusterService_RepairNode_FullMethodName         = "/llmos.v1.ClusterService/RepairNode"
-	ClusterService_TestNode_FullMethodName           = "/llmos.v1.ClusterService/TestNode"
-	ClusterService_RunNodeHook_FullMethodName        = "/llmos.v1.ClusterService/RunNodeHook"
-	ClusterService_ScaleService_FullMethodName       = "/llmos.v1.ClusterService/ScaleService"
-	ClusterService_RollbackService_FullMethodName    = "/llmos.v1.ClusterService/RollbackService"
-	ClusterService_CreateAccessKey_FullMethodName    = "/llmos.v1.ClusterService/CreateAccessKey"
-	ClusterService_ListAccessKeys_FullMethodName     = "/llmos.v1.ClusterService/ListAccessKeys"
-	ClusterService_RemoveAccessKey_FullMethodName    = "/llmos.v1.ClusterService/RemoveAccessKey"
-	ClusterService_FinishUpgrade_FullMethodName      = "/llmos.v1.ClusterService/FinishUpgrade"
-	ClusterService_HoldUpgrade_FullMethodName        = "/llmos.v1.ClusterService/HoldUpgrade"
-	ClusterService_RemoveServer_FullMethodName       = "/llmos.v1.ClusterService/RemoveServer"
-	ClusterService_WatchRoutes_FullMethodName        = "/llmos.v1.ClusterService/WatchRoutes"
-	ClusterService_ConnectReplica_FullMethodName     = "/llmos.v1.ClusterService/ConnectReplica"
-	ClusterService_ReportTraffic_FullMethodName      = "/llmos.v1.ClusterService/ReportTraffic"
+	ClusterService_SubmitJob_FullMethodName               = "/llmos.v1.ClusterService/SubmitJob"
+	ClusterService_SubmitJobs_FullMethodName              = "/llmos.v1.ClusterService/SubmitJobs"
+	ClusterService_GetJob_FullMethodName                  = "/llmos.v1.ClusterService/GetJob"
+	ClusterService_ListJobs_FullMethodName                = "/llmos.v1.ClusterService/ListJobs"
+	ClusterService_StopJob_FullMethodName                 = "/llmos.v1.ClusterService/StopJob"
+	ClusterService_StopJobs_FullMethodName                = "/llmos.v1.ClusterService/StopJobs"
+	ClusterService_DeleteJobs_FullMethodName              = "/llmos.v1.ClusterService/DeleteJobs"
+	ClusterService_SignalJob_FullMethodName               = "/llmos.v1.ClusterService/SignalJob"
+	ClusterService_UpdateJobs_FullMethodName              = "/llmos.v1.ClusterService/UpdateJobs"
+	ClusterService_ExplainJob_FullMethodName              = "/llmos.v1.ClusterService/ExplainJob"
+	ClusterService_WatchJob_FullMethodName                = "/llmos.v1.ClusterService/WatchJob"
+	ClusterService_WatchChanges_FullMethodName            = "/llmos.v1.ClusterService/WatchChanges"
+	ClusterService_ReadLogs_FullMethodName                = "/llmos.v1.ClusterService/ReadLogs"
+	ClusterService_GetSeries_FullMethodName               = "/llmos.v1.ClusterService/GetSeries"
+	ClusterService_ListRuns_FullMethodName                = "/llmos.v1.ClusterService/ListRuns"
+	ClusterService_GetReport_FullMethodName               = "/llmos.v1.ClusterService/GetReport"
+	ClusterService_Exec_FullMethodName                    = "/llmos.v1.ClusterService/Exec"
+	ClusterService_Forward_FullMethodName                 = "/llmos.v1.ClusterService/Forward"
+	ClusterService_ListNodes_FullMethodName               = "/llmos.v1.ClusterService/ListNodes"
+	ClusterService_RemoveNode_FullMethodName              = "/llmos.v1.ClusterService/RemoveNode"
+	ClusterService_GetStatus_FullMethodName               = "/llmos.v1.ClusterService/GetStatus"
+	ClusterService_CreateJoinToken_FullMethodName         = "/llmos.v1.ClusterService/CreateJoinToken"
+	ClusterService_PlanJob_FullMethodName                 = "/llmos.v1.ClusterService/PlanJob"
+	ClusterService_ListQueues_FullMethodName              = "/llmos.v1.ClusterService/ListQueues"
+	ClusterService_SetQueues_FullMethodName               = "/llmos.v1.ClusterService/SetQueues"
+	ClusterService_ListUsage_FullMethodName               = "/llmos.v1.ClusterService/ListUsage"
+	ClusterService_CreateReservation_FullMethodName       = "/llmos.v1.ClusterService/CreateReservation"
+	ClusterService_PlanReservation_FullMethodName         = "/llmos.v1.ClusterService/PlanReservation"
+	ClusterService_RemoveReservation_FullMethodName       = "/llmos.v1.ClusterService/RemoveReservation"
+	ClusterService_ListReservations_FullMethodName        = "/llmos.v1.ClusterService/ListReservations"
+	ClusterService_SetPool_FullMethodName                 = "/llmos.v1.ClusterService/SetPool"
+	ClusterService_RemovePool_FullMethodName              = "/llmos.v1.ClusterService/RemovePool"
+	ClusterService_ListPools_FullMethodName               = "/llmos.v1.ClusterService/ListPools"
+	ClusterService_GetSchedulerConfig_FullMethodName      = "/llmos.v1.ClusterService/GetSchedulerConfig"
+	ClusterService_SetSchedulerConfig_FullMethodName      = "/llmos.v1.ClusterService/SetSchedulerConfig"
+	ClusterService_CheckSecurity_FullMethodName           = "/llmos.v1.ClusterService/CheckSecurity"
+	ClusterService_DrainNode_FullMethodName               = "/llmos.v1.ClusterService/DrainNode"
+	ClusterService_ListTransfers_FullMethodName           = "/llmos.v1.ClusterService/ListTransfers"
+	ClusterService_ListCheckpoints_FullMethodName         = "/llmos.v1.ClusterService/ListCheckpoints"
+	ClusterService_ListArtifacts_FullMethodName           = "/llmos.v1.ClusterService/ListArtifacts"
+	ClusterService_PreparePush_FullMethodName             = "/llmos.v1.ClusterService/PreparePush"
+	ClusterService_PublishArtifact_FullMethodName         = "/llmos.v1.ClusterService/PublishArtifact"
+	ClusterService_ResolveInput_FullMethodName            = "/llmos.v1.ClusterService/ResolveInput"
+	ClusterService_InspectWorkdir_FullMethodName          = "/llmos.v1.ClusterService/InspectWorkdir"
+	ClusterService_CollectFiles_FullMethodName            = "/llmos.v1.ClusterService/CollectFiles"
+	ClusterService_SendContent_FullMethodName             = "/llmos.v1.ClusterService/SendContent"
+	ClusterService_ReadContent_FullMethodName             = "/llmos.v1.ClusterService/ReadContent"
+	ClusterService_FetchContent_FullMethodName            = "/llmos.v1.ClusterService/FetchContent"
+	ClusterService_ChangeArtifact_FullMethodName          = "/llmos.v1.ClusterService/ChangeArtifact"
+	ClusterService_RemoveArtifact_FullMethodName          = "/llmos.v1.ClusterService/RemoveArtifact"
+	ClusterService_CreateVolume_FullMethodName            = "/llmos.v1.ClusterService/CreateVolume"
+	ClusterService_ListVolumes_FullMethodName             = "/llmos.v1.ClusterService/ListVolumes"
+	ClusterService_ResizeVolume_FullMethodName            = "/llmos.v1.ClusterService/ResizeVolume"
+	ClusterService_SaveVolume_FullMethodName              = "/llmos.v1.ClusterService/SaveVolume"
+	ClusterService_RecoverVolume_FullMethodName           = "/llmos.v1.ClusterService/RecoverVolume"
+	ClusterService_RemoveVolume_FullMethodName            = "/llmos.v1.ClusterService/RemoveVolume"
+	ClusterService_GetForecast_FullMethodName             = "/llmos.v1.ClusterService/GetForecast"
+	ClusterService_DivideGPU_FullMethodName               = "/llmos.v1.ClusterService/DivideGPU"
+	ClusterService_RepairNode_FullMethodName              = "/llmos.v1.ClusterService/RepairNode"
+	ClusterService_TestNode_FullMethodName                = "/llmos.v1.ClusterService/TestNode"
+	ClusterService_RunNodeHook_FullMethodName             = "/llmos.v1.ClusterService/RunNodeHook"
+	ClusterService_ScaleService_FullMethodName            = "/llmos.v1.ClusterService/ScaleService"
+	ClusterService_RollbackService_FullMethodName         = "/llmos.v1.ClusterService/RollbackService"
+	ClusterService_CreateAccessKey_FullMethodName         = "/llmos.v1.ClusterService/CreateAccessKey"
+	ClusterService_ListAccessKeys_FullMethodName          = "/llmos.v1.ClusterService/ListAccessKeys"
+	ClusterService_RemoveAccessKey_FullMethodName         = "/llmos.v1.ClusterService/RemoveAccessKey"
+	ClusterService_FinishUpgrade_FullMethodName           = "/llmos.v1.ClusterService/FinishUpgrade"
+	ClusterService_HoldUpgrade_FullMethodName             = "/llmos.v1.ClusterService/HoldUpgrade"
+	ClusterService_RemoveServer_FullMethodName            = "/llmos.v1.ClusterService/RemoveServer"
+	ClusterService_WatchRoutes_FullMethodName             = "/llmos.v1.ClusterService/WatchRoutes"
+	ClusterService_ConnectReplica_FullMethodName          = "/llmos.v1.ClusterService/ConnectReplica"
+	ClusterService_ReportTraffic_FullMethodName           = "/llmos.v1.ClusterService/ReportTraffic"
+	ClusterService_IssueGatewayCertificate_FullMethodName = "/llmos.v1.ClusterService/IssueGatewayCertificate"
 )
 
 // ClusterServiceClient is the client API for ClusterService service.
@@ -255,6 +256,9 @@ type ClusterServiceClient interface {
 	ConnectReplica(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ForwardInput, ForwardOutput], error)
 	// ReportTraffic receives traffic statistics from a gateway.
 	ReportTraffic(ctx context.Context, in *ReportTrafficRequest, opts ...grpc.CallOption) (*ReportTrafficResponse, error)
+	// IssueGatewayCertificate issues the TLS certificate that a standalone gateway presents to its
+	// clients. The certificate contains no member identity.
+	IssueGatewayCertificate(ctx context.Context, in *IssueGatewayCertificateRequest, opts ...grpc.CallOption) (*RenewResponse, error)
 }
 
 type clusterServiceClient struct {
@@ -1051,6 +1055,16 @@ func (c *clusterServiceClient) ReportTraffic(ctx context.Context, in *ReportTraf
 	return out, nil
 }
 
+func (c *clusterServiceClient) IssueGatewayCertificate(ctx context.Context, in *IssueGatewayCertificateRequest, opts ...grpc.CallOption) (*RenewResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewResponse)
+	err := c.cc.Invoke(ctx, ClusterService_IssueGatewayCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ClusterServiceServer is the server API for ClusterService service.
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
@@ -1210,6 +1224,9 @@ type ClusterServiceServer interface {
 	ConnectReplica(grpc.BidiStreamingServer[ForwardInput, ForwardOutput]) error
 	// ReportTraffic receives traffic statistics from a gateway.
 	ReportTraffic(context.Context, *ReportTrafficRequest) (*ReportTrafficResponse, error)
+	// IssueGatewayCertificate issues the TLS certificate that a standalone gateway presents to its
+	// clients. The certificate contains no member identity.
+	IssueGatewayCertificate(context.Context, *IssueGatewayCertificateRequest) (*RenewResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }
 
@@ -1435,6 +1452,9 @@ func (UnimplementedClusterServiceServer) ConnectReplica(grpc.BidiStreamingServer
 }
 func (UnimplementedClusterServiceServer) ReportTraffic(context.Context, *ReportTrafficRequest) (*ReportTrafficResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportTraffic not implemented")
+}
+func (UnimplementedClusterServiceServer) IssueGatewayCertificate(context.Context, *IssueGatewayCertificateRequest) (*RenewResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method IssueGatewayCertificate not implemented")
 }
 func (UnimplementedClusterServiceServer) mustEmbedUnimplementedClusterServiceServer() {}
 func (UnimplementedClusterServiceServer) testEmbeddedByValue()                        {}
@@ -2667,6 +2687,24 @@ func _ClusterService_ReportTraffic_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_IssueGatewayCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(IssueGatewayCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).IssueGatewayCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_IssueGatewayCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).IssueGatewayCertificate(ctx, req.(*IssueGatewayCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ClusterService_ServiceDesc is the grpc.ServiceDesc for ClusterService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2921,6 +2959,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportTraffic",
 			Handler:    _ClusterService_ReportTraffic_Handler,
+		},
+		{
+			MethodName: "IssueGatewayCertificate",
+			Handler:    _ClusterService_IssueGatewayCertificate_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

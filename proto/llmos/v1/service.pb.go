@@ -1787,6 +1787,7 @@ type CreateAccessKeyResponse struct {
 	Record *AccessKey             `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
 	// Base URLs of the gateways. Set only for a task, which may not be allowed to call GetStatus.
 	Gateways      []string `protobuf:"bytes,3400,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	GatewayCa     string   `protobuf:"bytes,3710,opt,name=gateway_ca,json=gatewayCa,proto3" json:"gateway_ca,omitempty"` // PEM certificates of the cluster's CAs. Set together with gateways.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1840,6 +1841,13 @@ func (x *CreateAccessKeyResponse) GetGateways() []string {
 		return x.Gateways
 	}
 	return nil
+}
+
+func (x *CreateAccessKeyResponse) GetGatewayCa() string {
+	if x != nil {
+		return x.GatewayCa
+	}
+	return ""
 }
 
 // ListAccessKeysRequest lists API keys.
@@ -2414,10 +2422,12 @@ type ReportTrafficRequest struct {
 	// If true, this report is the gateway's last, and the gateway has no active requests.
 	Leaves bool   `protobuf:"varint,6,opt,name=leaves,proto3" json:"leaves,omitempty"`
 	Seq    uint64 `protobuf:"varint,7,opt,name=seq,proto3" json:"seq,omitempty"` // Sequence number, starting at 1. A duplicate report is counted once.
-	// Base URL at which clients reach the gateway, such as http://10.0.0.1:7380. Empty if not
+	// Base URL at which clients reach the gateway, such as https://10.0.0.1:7380. Empty if not
 	// reported.
-	Url    string   `protobuf:"bytes,70,opt,name=url,proto3" json:"url,omitempty"`
-	Deaths []*Death `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"` // Replica crashes since the previous report.
+	Url string `protobuf:"bytes,70,opt,name=url,proto3" json:"url,omitempty"`
+	// Base URL with a name from the certificate in --gateway-cert. Empty without that flag.
+	PublicUrl string   `protobuf:"bytes,3710,opt,name=public_url,json=publicUrl,proto3" json:"public_url,omitempty"`
+	Deaths    []*Death `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"` // Replica crashes since the previous report.
 	// Differences between the adapters that the gateway observes and the recorded adapter names. The
 	// gateway repeats a difference until the routing table includes the change.
 	AdapterChanges []*ChangeAdapterNames `protobuf:"bytes,1300,rep,name=adapter_changes,json=adapterChanges,proto3" json:"adapter_changes,omitempty"`
@@ -2507,6 +2517,13 @@ func (x *ReportTrafficRequest) GetSeq() uint64 {
 func (x *ReportTrafficRequest) GetUrl() string {
 	if x != nil {
 		return x.Url
+	}
+	return ""
+}
+
+func (x *ReportTrafficRequest) GetPublicUrl() string {
+	if x != nil {
+		return x.PublicUrl
 	}
 	return ""
 }
@@ -3354,11 +3371,13 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12)\n" +
 	"\x05limit\x18\x04 \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x18\n" +
-	"\acontrol\x18\x05 \x01(\bR\acontrol\"u\n" +
+	"\acontrol\x18\x05 \x01(\bR\acontrol\"\x95\x01\n" +
 	"\x17CreateAccessKeyResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12+\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.llmos.v1.AccessKeyR\x06record\x12\x1b\n" +
-	"\bgateways\x18\xc8\x1a \x03(\tR\bgateways\"\x17\n" +
+	"\bgateways\x18\xc8\x1a \x03(\tR\bgateways\x12\x1e\n" +
+	"\n" +
+	"gateway_ca\x18\xfe\x1c \x01(\tR\tgatewayCa\"\x17\n" +
 	"\x15ListAccessKeysRequest\"A\n" +
 	"\x16ListAccessKeysResponse\x12'\n" +
 	"\x04keys\x18\x01 \x03(\v2\x13.llmos.v1.AccessKeyR\x04keys\"/\n" +
@@ -3405,7 +3424,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fengine_model\x18\b \x01(\tR\vengineModel\x12\x19\n" +
 	"\arelayed\x18\xf8\n" +
 	" \x01(\bR\arelayed\x122\n" +
-	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\"\xac\x04\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\"\xd3\x04\n" +
 	"\x14ReportTrafficRequest\x12$\n" +
 	"\n" +
 	"gateway_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\tgatewayId\x12\x14\n" +
@@ -3415,7 +3434,9 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05spent\x18\x05 \x03(\v2).llmos.v1.ReportTrafficRequest.SpentEntryB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\x05spent\x12\x16\n" +
 	"\x06leaves\x18\x06 \x01(\bR\x06leaves\x12\x10\n" +
 	"\x03seq\x18\a \x01(\x04R\x03seq\x12\x18\n" +
-	"\x03url\x18F \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x03url\x120\n" +
+	"\x03url\x18F \x01(\tB\x06\x80\x99\x19\x80\x80\x04R\x03url\x12%\n" +
+	"\n" +
+	"public_url\x18\xfe\x1c \x01(\tB\x05\x80\x99\x19\x80 R\tpublicUrl\x120\n" +
 	"\x06deaths\x18\xd8\x04 \x03(\v2\x0f.llmos.v1.DeathB\x06\x88\x99\x19\x80\x80\x04R\x06deaths\x12N\n" +
 	"\x0fadapter_changes\x18\x94\n" +
 	" \x03(\v2\x1c.llmos.v1.ChangeAdapterNamesB\x06\x88\x99\x19\x80\x80\x04R\x0eadapterChanges\x1aM\n" +
