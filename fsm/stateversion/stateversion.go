@@ -189,6 +189,7 @@ const (
 	FullDiskTasks = 11 // a node with a full disk accepts the tasks that mount its volumes
 	VolumeHistory = 11 // versions of volumes in use, their history, and the rule for their deletion
 	ManagedCopies = 11 // copies of volumes and temporary inputs in the store of a queue
+	QueueSecrets  = 11 // a job can name a secret as QUEUE/NAME, and a task must do so to bypass a personal secret
 	// CompleteOutputs fails a task with an unstored output, merges the outputs of a role's tasks, moves tags
 	// when a job succeeds, and fails a job whose input would omit the output of a dependency.
 	CompleteOutputs = 11

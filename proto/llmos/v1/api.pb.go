@@ -670,8 +670,10 @@ type GetJobRequest struct {
 	// An idempotency key of the caller. If the key has submitted a job, a name prefers the jobs that
 	// are older than that job. A retried submission then refers to the same job as the first try.
 	BeforeRequestId string `protobuf:"bytes,3050,opt,name=before_request_id,json=beforeRequestId,proto3" json:"before_request_id,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// An idempotency key of the caller. It replaces job_id, and selects the job that the key has submitted.
+	RequestId     string `protobuf:"bytes,4100,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetJobRequest) Reset() {
@@ -725,6 +727,13 @@ func (x *GetJobRequest) GetBeforeRequestId() string {
 	return ""
 }
 
+func (x *GetJobRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
 // JobView is a job and its latest attempt.
 type JobView struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -772,7 +781,9 @@ type JobView struct {
 	// earlier. Not set by ListJobs.
 	LogsExpireMs int64 `protobuf:"varint,3420,opt,name=logs_expire_ms,json=logsExpireMs,proto3" json:"logs_expire_ms,omitempty"`
 	// The rounds of a job that trains across sites, or of its array. Not set by ListJobs.
-	SiteRun       *SiteRun `protobuf:"bytes,3550,opt,name=site_run,json=siteRun,proto3" json:"site_run,omitempty"`
+	SiteRun *SiteRun `protobuf:"bytes,3550,opt,name=site_run,json=siteRun,proto3" json:"site_run,omitempty"`
+	// The record of GetJobRequest.request_id. If the job was deleted, no other field is set.
+	Request       *RequestRecord `protobuf:"bytes,4100,opt,name=request,proto3" json:"request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -957,6 +968,13 @@ func (x *JobView) GetLogsExpireMs() int64 {
 func (x *JobView) GetSiteRun() *SiteRun {
 	if x != nil {
 		return x.SiteRun
+	}
+	return nil
+}
+
+func (x *JobView) GetRequest() *RequestRecord {
+	if x != nil {
+		return x.Request
 	}
 	return nil
 }
@@ -7767,11 +7785,13 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x16.llmos.v1.SubmittedJobR\x04jobs\"h\n" +
 	"\fSubmittedJob\x12-\n" +
 	"\x03job\x18\x01 \x01(\v2\x1b.llmos.v1.SubmitJobResponseR\x03job\x12)\n" +
-	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"w\n" +
+	"\arefused\x18\x02 \x01(\v2\x0f.llmos.v1.FaultR\arefused\"\x9e\x01\n" +
 	"\rGetJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x122\n" +
-	"\x11before_request_id\x18\xea\x17 \x01(\tB\x05\x80\x99\x19\x80 R\x0fbeforeRequestId\"\xa1\a\n" +
+	"\x11before_request_id\x18\xea\x17 \x01(\tB\x05\x80\x99\x19\x80 R\x0fbeforeRequestId\x12%\n" +
+	"\n" +
+	"request_id\x18\x84  \x01(\tB\x05\x80\x99\x19\x80 R\trequestId\"\xd5\a\n" +
 	"\aJobView\x12\x1f\n" +
 	"\x03job\x18\x01 \x01(\v2\r.llmos.v1.JobR\x03job\x12+\n" +
 	"\aattempt\x18\x02 \x01(\v2\x11.llmos.v1.AttemptR\aattempt\x12$\n" +
@@ -7797,7 +7817,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"serviceIds\x12\"\n" +
 	"\fslurm_reason\x18\xfc\x11 \x01(\tR\vslurmReason\x12%\n" +
 	"\x0elogs_expire_ms\x18\xdc\x1a \x01(\x03R\flogsExpireMs\x12-\n" +
-	"\bsite_run\x18\xde\x1b \x01(\v2\x11.llmos.v1.SiteRunR\asiteRun\"p\n" +
+	"\bsite_run\x18\xde\x1b \x01(\v2\x11.llmos.v1.SiteRunR\asiteRun\x122\n" +
+	"\arequest\x18\x84  \x01(\v2\x17.llmos.v1.RequestRecordR\arequest\"p\n" +
 	"\aProblem\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.ProblemKindR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
@@ -8601,101 +8622,102 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ServiceView)(nil),                    // 107: llmos.v1.ServiceView
 	(*MetricSummary)(nil),                  // 108: llmos.v1.MetricSummary
 	(*SiteRun)(nil),                        // 109: llmos.v1.SiteRun
-	(JobState)(0),                          // 110: llmos.v1.JobState
-	(*ReplicaStatus)(nil),                  // 111: llmos.v1.ReplicaStatus
-	(*JobDeletion)(nil),                    // 112: llmos.v1.JobDeletion
-	(*RoundsReport)(nil),                   // 113: llmos.v1.RoundsReport
-	(*Queue)(nil),                          // 114: llmos.v1.Queue
-	(*QuotaLimit)(nil),                     // 115: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                       // 116: llmos.v1.UsageDay
-	(*Reservation)(nil),                    // 117: llmos.v1.Reservation
-	(NetworkReach)(0),                      // 118: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),                // 119: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),                 // 120: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                    // 121: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                    // 122: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),                 // 123: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                     // 124: llmos.v1.Checkpoint
-	(*JobChange)(nil),                      // 125: llmos.v1.JobChange
-	(MetricGoal)(0),                        // 126: llmos.v1.MetricGoal
-	(*Node)(nil),                           // 127: llmos.v1.Node
-	(*NodeAccount)(nil),                    // 128: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                     // 129: llmos.v1.NodeSample
-	(*PoolView)(nil),                       // 130: llmos.v1.PoolView
-	(*HookStatus)(nil),                     // 131: llmos.v1.HookStatus
-	(MemberRole)(0),                        // 132: llmos.v1.MemberRole
-	(AccessRole)(0),                        // 133: llmos.v1.AccessRole
-	(*NodePresets)(nil),                    // 134: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),               // 135: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),                // 136: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                      // 137: llmos.v1.ExecInput
-	(*ForwardInput)(nil),                   // 138: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),                 // 139: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),              // 140: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),               // 141: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),           // 142: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),           // 143: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),             // 144: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),         // 145: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),            // 146: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),          // 147: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),            // 148: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),               // 149: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),             // 150: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),            // 151: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),          // 152: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),          // 153: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),            // 154: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),             // 155: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),            // 156: llmos.v1.ResizeVolumeRequest
-	(*SaveVolumeRequest)(nil),              // 157: llmos.v1.SaveVolumeRequest
-	(*RecoverVolumeRequest)(nil),           // 158: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),            // 159: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),               // 160: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),              // 161: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),                // 162: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),             // 163: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),            // 164: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),         // 165: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),          // 166: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),         // 167: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),             // 168: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),           // 169: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),              // 170: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                       // 171: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                     // 172: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),                  // 173: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),                // 174: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),             // 175: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),              // 176: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),          // 177: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),          // 178: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),            // 179: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),        // 180: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),           // 181: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),         // 182: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),           // 183: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),              // 184: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                    // 185: llmos.v1.ContentPart
-	(*FetchProgress)(nil),                  // 186: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),         // 187: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),         // 188: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                     // 189: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),            // 190: llmos.v1.ListVolumesResponse
-	(*SaveVolumeResponse)(nil),             // 191: llmos.v1.SaveVolumeResponse
-	(*RecoverVolumeResponse)(nil),          // 192: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),           // 193: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),              // 194: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),             // 195: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),               // 196: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),            // 197: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),           // 198: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),        // 199: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),         // 200: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),        // 201: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),                  // 202: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),          // 203: llmos.v1.ReportTrafficResponse
-	(*RenewResponse)(nil),                  // 204: llmos.v1.RenewResponse
+	(*RequestRecord)(nil),                  // 110: llmos.v1.RequestRecord
+	(JobState)(0),                          // 111: llmos.v1.JobState
+	(*ReplicaStatus)(nil),                  // 112: llmos.v1.ReplicaStatus
+	(*JobDeletion)(nil),                    // 113: llmos.v1.JobDeletion
+	(*RoundsReport)(nil),                   // 114: llmos.v1.RoundsReport
+	(*Queue)(nil),                          // 115: llmos.v1.Queue
+	(*QuotaLimit)(nil),                     // 116: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                       // 117: llmos.v1.UsageDay
+	(*Reservation)(nil),                    // 118: llmos.v1.Reservation
+	(NetworkReach)(0),                      // 119: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),                // 120: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),                 // 121: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                    // 122: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                    // 123: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),                 // 124: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                     // 125: llmos.v1.Checkpoint
+	(*JobChange)(nil),                      // 126: llmos.v1.JobChange
+	(MetricGoal)(0),                        // 127: llmos.v1.MetricGoal
+	(*Node)(nil),                           // 128: llmos.v1.Node
+	(*NodeAccount)(nil),                    // 129: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                     // 130: llmos.v1.NodeSample
+	(*PoolView)(nil),                       // 131: llmos.v1.PoolView
+	(*HookStatus)(nil),                     // 132: llmos.v1.HookStatus
+	(MemberRole)(0),                        // 133: llmos.v1.MemberRole
+	(AccessRole)(0),                        // 134: llmos.v1.AccessRole
+	(*NodePresets)(nil),                    // 135: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),               // 136: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),                // 137: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                      // 138: llmos.v1.ExecInput
+	(*ForwardInput)(nil),                   // 139: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),                 // 140: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),              // 141: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),               // 142: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),           // 143: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),           // 144: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),             // 145: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),         // 146: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),            // 147: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),          // 148: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),            // 149: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),               // 150: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),             // 151: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),            // 152: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),          // 153: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),          // 154: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),            // 155: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),             // 156: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),            // 157: llmos.v1.ResizeVolumeRequest
+	(*SaveVolumeRequest)(nil),              // 158: llmos.v1.SaveVolumeRequest
+	(*RecoverVolumeRequest)(nil),           // 159: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),            // 160: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),               // 161: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),              // 162: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),                // 163: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),             // 164: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),            // 165: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),         // 166: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),          // 167: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),         // 168: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),             // 169: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),           // 170: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),              // 171: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                       // 172: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                     // 173: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),                  // 174: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),                // 175: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),             // 176: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),              // 177: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),          // 178: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),          // 179: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),            // 180: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),        // 181: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),           // 182: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),         // 183: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),           // 184: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),              // 185: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                    // 186: llmos.v1.ContentPart
+	(*FetchProgress)(nil),                  // 187: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),         // 188: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),         // 189: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                     // 190: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),            // 191: llmos.v1.ListVolumesResponse
+	(*SaveVolumeResponse)(nil),             // 192: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeResponse)(nil),          // 193: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),           // 194: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),              // 195: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),             // 196: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),               // 197: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),            // 198: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),           // 199: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),        // 200: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),         // 201: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),        // 202: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),                  // 203: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),          // 204: llmos.v1.ReportTrafficResponse
+	(*RenewResponse)(nil),                  // 205: llmos.v1.RenewResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	99,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -8715,242 +8737,243 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	12,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
 	108, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
 	109, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
-	0,   // 17: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	110, // 18: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	111, // 19: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	110, // 20: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	16,  // 21: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
-	11,  // 22: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	19,  // 23: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	112, // 24: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
-	110, // 25: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	106, // 26: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	57,  // 27: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	12,  // 28: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	26,  // 29: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	25,  // 30: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	113, // 31: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
-	99,  // 32: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	29,  // 33: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	25,  // 34: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	25,  // 35: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	32,  // 36: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	114, // 37: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	115, // 38: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	45,  // 39: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	114, // 40: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	116, // 41: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	117, // 42: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	117, // 43: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	117, // 44: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	118, // 45: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	49,  // 46: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 47: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	119, // 48: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	120, // 49: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	121, // 50: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	122, // 51: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	59,  // 52: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	106, // 53: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	123, // 54: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	57,  // 55: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	58,  // 56: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	58,  // 57: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 58: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	124, // 59: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	62,  // 60: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	63,  // 61: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	63,  // 62: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	125, // 63: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	11,  // 64: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	70,  // 65: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	126, // 66: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	73,  // 67: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	126, // 68: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	110, // 69: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	97,  // 70: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	108, // 71: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	12,  // 72: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	76,  // 73: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	77,  // 74: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	76,  // 75: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	80,  // 76: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	127, // 77: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	128, // 78: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	129, // 79: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	104, // 80: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	106, // 81: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	120, // 82: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	122, // 83: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	81,  // 84: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	120, // 85: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	122, // 86: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	120, // 87: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	120, // 88: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	120, // 89: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	46,  // 90: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	87,  // 91: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	90,  // 92: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	106, // 93: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	85,  // 94: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	98,  // 95: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	130, // 96: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	131, // 97: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	89,  // 98: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
-	132, // 99: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	133, // 100: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	134, // 101: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	4,   // 102: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	7,   // 103: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	10,  // 104: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	15,  // 105: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	18,  // 106: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	20,  // 107: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	22,  // 108: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
-	135, // 109: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	66,  // 110: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	24,  // 111: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	78,  // 112: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	64,  // 113: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	136, // 114: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	68,  // 115: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	71,  // 116: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	74,  // 117: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	137, // 118: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	138, // 119: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	79,  // 120: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	83,  // 121: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	86,  // 122: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	95,  // 123: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	27,  // 124: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	30,  // 125: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	33,  // 126: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	35,  // 127: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	39,  // 128: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	37,  // 129: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	41,  // 130: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	43,  // 131: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	139, // 132: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	140, // 133: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	141, // 134: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	50,  // 135: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	51,  // 136: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	47,  // 137: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	53,  // 138: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	142, // 139: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	55,  // 140: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	143, // 141: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	144, // 142: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	145, // 143: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	146, // 144: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	147, // 145: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	148, // 146: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	149, // 147: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	150, // 148: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	151, // 149: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	152, // 150: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	153, // 151: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	154, // 152: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	155, // 153: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	156, // 154: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	157, // 155: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
-	158, // 156: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	159, // 157: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	60,  // 158: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	160, // 159: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	161, // 160: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	162, // 161: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	163, // 162: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	164, // 163: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	5,   // 164: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	165, // 165: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	166, // 166: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	167, // 167: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	91,  // 168: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	94,  // 169: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	92,  // 170: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	168, // 171: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	138, // 172: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	169, // 173: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	3,   // 174: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
-	6,   // 175: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	8,   // 176: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	11,  // 177: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	17,  // 178: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	19,  // 179: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	21,  // 180: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	23,  // 181: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	170, // 182: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	67,  // 183: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	25,  // 184: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	11,  // 185: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	65,  // 186: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	171, // 187: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	69,  // 188: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	72,  // 189: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	75,  // 190: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	172, // 191: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	173, // 192: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	82,  // 193: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	84,  // 194: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	88,  // 195: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	96,  // 196: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	28,  // 197: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	31,  // 198: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	34,  // 199: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	36,  // 200: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	40,  // 201: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	38,  // 202: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	42,  // 203: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	44,  // 204: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	174, // 205: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	175, // 206: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	176, // 207: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	119, // 208: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	52,  // 209: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	48,  // 210: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	54,  // 211: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	177, // 212: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	56,  // 213: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	178, // 214: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	179, // 215: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	180, // 216: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	181, // 217: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	182, // 218: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	183, // 219: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	184, // 220: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	185, // 221: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	186, // 222: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	187, // 223: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	188, // 224: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	189, // 225: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	190, // 226: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	189, // 227: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	191, // 228: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
-	192, // 229: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	193, // 230: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	61,  // 231: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	194, // 232: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	195, // 233: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	196, // 234: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	197, // 235: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	198, // 236: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	6,   // 237: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	199, // 238: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	200, // 239: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	201, // 240: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	90,  // 241: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	90,  // 242: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	93,  // 243: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	202, // 244: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	173, // 245: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	203, // 246: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	204, // 247: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
-	175, // [175:248] is the sub-list for method output_type
-	102, // [102:175] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	110, // 17: llmos.v1.JobView.request:type_name -> llmos.v1.RequestRecord
+	0,   // 18: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
+	111, // 19: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	112, // 20: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	111, // 21: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	16,  // 22: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
+	11,  // 23: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	19,  // 24: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
+	113, // 25: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
+	111, // 26: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	106, // 27: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	57,  // 28: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	12,  // 29: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	26,  // 30: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	25,  // 31: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	114, // 32: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
+	99,  // 33: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	29,  // 34: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	25,  // 35: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	25,  // 36: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	32,  // 37: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	115, // 38: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	116, // 39: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	45,  // 40: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	115, // 41: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	117, // 42: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	118, // 43: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	118, // 44: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	118, // 45: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	119, // 46: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	49,  // 47: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	1,   // 48: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	120, // 49: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	121, // 50: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	122, // 51: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	123, // 52: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	59,  // 53: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	106, // 54: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	124, // 55: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	57,  // 56: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	58,  // 57: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	58,  // 58: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	2,   // 59: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	125, // 60: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	62,  // 61: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	63,  // 62: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	63,  // 63: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	126, // 64: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	11,  // 65: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	70,  // 66: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	127, // 67: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	73,  // 68: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	127, // 69: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	111, // 70: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	97,  // 71: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	108, // 72: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	12,  // 73: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	76,  // 74: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	77,  // 75: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	76,  // 76: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	80,  // 77: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	128, // 78: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	129, // 79: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	130, // 80: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	104, // 81: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	106, // 82: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	121, // 83: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	123, // 84: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	81,  // 85: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	121, // 86: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	123, // 87: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	121, // 88: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	121, // 89: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	121, // 90: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	46,  // 91: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	87,  // 92: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	90,  // 93: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	106, // 94: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	85,  // 95: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	98,  // 96: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	131, // 97: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	132, // 98: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	89,  // 99: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
+	133, // 100: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	134, // 101: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	135, // 102: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	4,   // 103: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	7,   // 104: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	10,  // 105: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	15,  // 106: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	18,  // 107: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	20,  // 108: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	22,  // 109: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	136, // 110: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	66,  // 111: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	24,  // 112: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	78,  // 113: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	64,  // 114: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	137, // 115: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	68,  // 116: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	71,  // 117: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	74,  // 118: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	138, // 119: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	139, // 120: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	79,  // 121: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	83,  // 122: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	86,  // 123: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	95,  // 124: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	27,  // 125: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	30,  // 126: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	33,  // 127: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	35,  // 128: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	39,  // 129: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	37,  // 130: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	41,  // 131: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	43,  // 132: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	140, // 133: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	141, // 134: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	142, // 135: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	50,  // 136: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	51,  // 137: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	47,  // 138: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	53,  // 139: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	143, // 140: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	55,  // 141: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	144, // 142: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	145, // 143: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	146, // 144: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	147, // 145: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	148, // 146: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	149, // 147: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	150, // 148: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	151, // 149: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	152, // 150: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	153, // 151: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	154, // 152: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	155, // 153: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	156, // 154: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	157, // 155: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	158, // 156: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
+	159, // 157: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	160, // 158: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	60,  // 159: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	161, // 160: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	162, // 161: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	163, // 162: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	164, // 163: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	165, // 164: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	5,   // 165: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	166, // 166: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	167, // 167: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	168, // 168: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	91,  // 169: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	94,  // 170: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	92,  // 171: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	169, // 172: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	139, // 173: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	170, // 174: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	3,   // 175: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
+	6,   // 176: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	8,   // 177: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	11,  // 178: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	17,  // 179: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	19,  // 180: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	21,  // 181: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	23,  // 182: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	171, // 183: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	67,  // 184: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	25,  // 185: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	11,  // 186: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	65,  // 187: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	172, // 188: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	69,  // 189: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	72,  // 190: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	75,  // 191: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	173, // 192: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	174, // 193: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	82,  // 194: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	84,  // 195: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	88,  // 196: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	96,  // 197: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	28,  // 198: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	31,  // 199: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	34,  // 200: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	36,  // 201: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	40,  // 202: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	38,  // 203: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	42,  // 204: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	44,  // 205: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	175, // 206: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	176, // 207: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	177, // 208: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	120, // 209: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	52,  // 210: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	48,  // 211: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	54,  // 212: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	178, // 213: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	56,  // 214: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	179, // 215: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	180, // 216: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	181, // 217: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	182, // 218: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	183, // 219: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	184, // 220: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	185, // 221: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	186, // 222: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	187, // 223: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	188, // 224: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	189, // 225: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	190, // 226: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	191, // 227: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	190, // 228: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	192, // 229: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
+	193, // 230: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	194, // 231: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	61,  // 232: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	195, // 233: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	196, // 234: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	197, // 235: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	198, // 236: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	199, // 237: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	6,   // 238: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	200, // 239: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	201, // 240: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	202, // 241: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	90,  // 242: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	90,  // 243: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	93,  // 244: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	203, // 245: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	174, // 246: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	204, // 247: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	205, // 248: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
+	176, // [176:249] is the sub-list for method output_type
+	103, // [103:176] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
