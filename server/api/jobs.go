@@ -79,7 +79,6 @@ func (s *clusterService) commitJob(ctx context.Context, req *pb.SubmitJobRequest
 		return nil, err
 	}
 	resp := newSubmitResponse(ctx, s.b.LocalState(), req.GetSpec(), res)
-	resp.Warnings = append(resp.Warnings, changedFilesWarnings(s.b.LocalState(), cmd.GetSubmitJob(), res)...)
 	if req.Spec.Service != nil {
 		resp.Warnings = append(resp.Warnings, warnings...)
 		resp.Warnings = append(resp.Warnings, nameConflictWarnings(s.b.LocalState().Job(res.JobId))...)
@@ -161,6 +160,9 @@ func (s *clusterService) GetJob(ctx context.Context, req *pb.GetJobRequest) (*pb
 	st, err := s.readState(ctx, req.GetStale())
 	if err != nil {
 		return nil, err
+	}
+	if req.GetRequestId() != "" {
+		return s.getJobOfRequest(ctx, st, req.RequestId)
 	}
 	name, err := s.resolveNameBeforeRequest(ctx, st, req.GetJobId(), req.GetBeforeRequestId())
 	if err != nil {

@@ -4,13 +4,12 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"strings"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/subjobs"
 	"llmos/server/auth"
 	"llmos/server/jobreport"
 )
@@ -55,24 +54,22 @@ func isRepeatedRequest(st *state.State, user, key string) bool {
 	return seen != nil
 }
 
-// changedFilesWarnings returns a warning if a retry has the first job's shared directory,
-// but not the same files. The CLI's second digest covers those files. The request is no conflict,
-// because the first job itself can have changed them.
-func changedFilesWarnings(st *state.State, submit *pb.SubmitJob, res *pb.Result) []string {
-	if !res.RepeatedRequest || len(submit.RequestDigests) < 2 {
-		return nil
+// getJobOfRequest returns the job that one of the caller's request IDs has submitted, and the request's record.
+func (s *clusterService) getJobOfRequest(ctx context.Context, st *state.State, key string) (*pb.JobView, error) {
+	record := findCallerRequest(ctx, st, key)
+	if record == nil {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the request ID %s has submitted no job", fault.Quoted(key))
 	}
-	_, first := state.FindUserRequest(st, submit.User, submit.RequestId)
-	if first != nil && state.MatchesRequest(first, submit.RequestDigests[1]) {
-		return nil
+	st, job, err := s.findLiveOrArchivedJob(ctx, st, record.JobId, access.ViewJobs)
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return &pb.JobView{Request: record}, nil
 	}
-	for _, role := range subjobs.Roles(submit.Spec) {
-		if role.Workdir != "" {
-			return []string{fmt.Sprintf("the files in %s may have changed since this request ID submitted %s, and no new job was created; "+
-				"to run edited files, use a new request ID", role.Workdir, res.JobId)}
-		}
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	view := auth.RedactJobEnv(ctx, s.buildJobView(st, job))
+	view.Request = record
+	return view, nil
 }
 
 // findCallerRequest returns the record of one of the caller's request IDs, or nil.

@@ -298,7 +298,6 @@ func newBatchSubmitResponse(ctx context.Context, st *state.State, commands []*pb
 		if res.Fault == nil {
 			submit := commands[i].GetSubmitJob()
 			one.Job = newSubmitResponse(ctx, st, submit.Spec, res)
-			one.Job.Warnings = append(one.Job.Warnings, changedFilesWarnings(st, submit, res)...)
 		}
 		resp.Jobs = append(resp.Jobs, one)
 	}
