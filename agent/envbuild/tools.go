@@ -1,6 +1,7 @@
 package envbuild
 
 import (
+	"bytes"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -19,7 +20,7 @@ var (
 	shellCommand = lazyregexp.New(`(?m)(?:^|[;&|(])\s*(?:(?:if|then|elif|else|while|do|exec|!|\{|\w+=[^\s;(]*)\s+)*([^\s;&|()]+)`)
 	// plainCommand matches assignments, shell builtins, installers and file utilities.
 	plainCommand = lazyregexp.New(`=|^(\[+|[}:.]|fi|for|done|set|cd|export|unset|source|exit|true|test|echo|printf|` +
-		`sh|bash|uv|pip3?|cat|chmod|cp|ln|ls|mkdir|mv|rm|touch|tar|unzip|curl|wget|sed|grep)$`)
+		`sh|bash|uv|pip3?|cat|chmod|cp|ln|ls|mkdir|mv|rm|touch|tar|unzip|curl|wget|sed|grep|date|head|tail|pwd|sleep|tee|wc|which)$`)
 	shellFile = lazyregexp.New(`[\w./-]+\.(ba)?sh\b`)
 )
 
@@ -35,12 +36,19 @@ func readSetupScripts(setup, dir string) string {
 	return strings.Join(scripts, "\n")
 }
 
-// startsTool reports whether a shell script can start a tool.
-func startsTool(script string) bool {
+// startsTool reports whether a shell script can start a tool. prefix is the virtual environment.
+func startsTool(script, prefix string) bool {
 	script = quotedOrComment().ReplaceAllString(script, "")
 	return slices.ContainsFunc(shellCommand().FindAllStringSubmatch(script, -1), func(match []string) bool {
-		return isTool(match[1]) && !plainCommand().MatchString(match[1])
+		return isTool(match[1]) && !plainCommand().MatchString(match[1]) && !isPythonCommand(match[1], prefix)
 	})
+}
+
+// isPythonCommand reports whether a command runs the environment's Python, which records its own reads.
+func isPythonCommand(command, prefix string) bool {
+	bin := filepath.Join(prefix, "bin")
+	text, _ := readStart(filepath.Join(bin, command)) // most commands are not in the environment
+	return bytes.HasPrefix(text, []byte("#!"+filepath.Join(bin, "python")))
 }
 
 // useToolVariables records the variables with which a tool has built a part of the environment.

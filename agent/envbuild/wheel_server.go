@@ -175,6 +175,9 @@ func (s *wheelServer) restore(ctx context.Context, key string, request wheelRequ
 		if r.Values != s.digestVariables(r, request) || !s.matchesEnvironment(r, request.Path) || !s.matchesNode(ctx, r) {
 			return false
 		}
+		if len(r.ToolVariables.Conflicts(s.jobVariables, lookupEnv(s.env, envspec.IgnoredVariablesEnv))) > 0 {
+			return false
+		}
 		s.useVariables(s.recordedVariables(r, request), r.HasUnobservedReads)
 		tools = r.ToolVariables
 		return true
@@ -185,9 +188,6 @@ func (s *wheelServer) restore(ctx context.Context, key string, request wheelRequ
 	}
 	s.log.printf("reusing %s from an earlier build", wheel)
 	s.useToolVariables(tools)
-	if note := tools.Note(wheel, s.jobVariables); note != "" {
-		s.log.printf("%s", note)
-	}
 	return wheel
 }
 

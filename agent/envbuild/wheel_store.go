@@ -97,7 +97,8 @@ func (s *wheelStore) restore(key string, matches func(wheelRecord) bool, dir str
 
 // add stores the wheel in file. It replaces a wheel that was built from the same inputs.
 func (s *wheelStore) add(key string, r wheelRecord, file string) error {
-	entry := filepath.Join(key, envspec.Digest(r.Files, fmt.Sprint(r.Lookups), r.Listings, r.Node, r.Values))
+	id := envspec.Digest(r.Files, fmt.Sprint(r.Lookups), r.Listings, r.Node, r.Values, map[string]string(r.ToolVariables))
+	entry := filepath.Join(key, id)
 	if err := os.MkdirAll(filepath.Join(s.node, key), 0o755); err != nil {
 		return err
 	}

@@ -155,7 +155,7 @@ func (s *wheelServer) addUsedVariables(a *envspec.Accesses) error {
 	}
 	l := parseLookups(strings.Split(string(text), "\n"))
 	s.useVariables(s.readVariables(l), false)
-	if slices.ContainsFunc(l[programLookup], isTool) || startsTool(s.setupScripts) {
+	if slices.ContainsFunc(l[programLookup], isTool) || startsTool(s.setupScripts, s.prefix) {
 		s.useToolVariables(envspec.NewToolVariables(s.jobVariables))
 	}
 	a.ToolVariables = s.toolVariables

@@ -30,7 +30,7 @@ const (
 	allVariables        = "*"
 	// The names of the job's environment variables, without the values.
 	variableNamesInput = "variable-names"
-	// A list of ToolVariables. The digest is constant, so the input never starts a build.
+	// A list of ToolVariables. The digest is constant, because ToolVariables.Conflicts compares the list itself.
 	toolVariablesInput = "tool-variables:"
 	// The nearest git tag of each package. Other commits do not count, as they do not for uv.
 	GitTagsInput = "git-tags"

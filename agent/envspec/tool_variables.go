@@ -1,14 +1,16 @@
 package envspec
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"llmos/proto/limits"
-	"llmos/proto/util/humanize"
 )
+
+// IgnoredVariablesEnv is the variable in which a job lists the variables that no build tool reads. The list has
+// names or patterns such as WANDB_*, separated by commas.
+const IgnoredVariablesEnv = "BUILD_IGNORES_FOR_LLMOS"
 
 // ToolVariables has a short digest of each job variable of a build that ran a tool, such as make.
 // llmos cannot observe which variables a tool reads. The value is nil for a build without a tool.
@@ -34,18 +36,24 @@ func (v ToolVariables) Differences(other ToolVariables) []string {
 	return slices.Compact(names)
 }
 
-// Note returns the message for a job that reuses result, or "" if no variable differs.
-func (v ToolVariables) Note(result string, job map[string]string) string {
-	const maxShown = 10
-	names := v.Differences(NewToolVariables(job))
-	if v == nil || len(names) == 0 {
-		return ""
-	}
-	return fmt.Sprintf("%s was built with another value of %s; if a build tool reads such a variable, name it in the setup script, as in: # %s",
-		result, humanize.TruncatedList(names, maxShown), names[0])
+// Without returns the variables that do not match ignored, which is a value of IgnoredVariablesEnv.
+func (v ToolVariables) Without(ignored string) ToolVariables {
+	patterns := strings.Fields(strings.ReplaceAll(ignored, ",", " "))
+	kept := maps.Clone(v)
+	maps.DeleteFunc(kept, func(name, _ string) bool { return matchesAny(patterns, name) })
+	return kept
 }
 
-// inputNames encodes v. A variable that exceeds the limits is omitted, so Note always names it.
+// Conflicts returns the sorted variables that prevent a job from reusing the result of the build. job is the job's
+// Options.Variables, and ignored is its IgnoredVariablesEnv.
+func (v ToolVariables) Conflicts(job map[string]string, ignored string) []string {
+	if v == nil {
+		return nil
+	}
+	return v.Without(ignored).Differences(NewToolVariables(job).Without(ignored))
+}
+
+// inputNames encodes v. If the list is too long, one input covers all variables.
 func (v ToolVariables) inputNames() []string {
 	if v == nil {
 		return nil
@@ -58,6 +66,8 @@ func (v ToolVariables) inputNames() []string {
 			inputs[last] += entry
 		} else if len(toolVariablesInput+entry) <= limits.BuildInputNameBytes && len(inputs) < maxNamedVariableInputs {
 			inputs = append(inputs, toolVariablesInput+entry)
+		} else {
+			return []string{namedVariablesInput + allVariables}
 		}
 	}
 	return inputs

@@ -30,7 +30,7 @@ func IsCompilerVariable(name string) bool { return matchesAny(compilerVariables,
 
 func matchesAny(patterns []string, name string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
-		matches, _ := path.Match(pattern, name) // the patterns are valid
+		matches, _ := path.Match(pattern, name) // an invalid pattern matches nothing
 		return matches
 	})
 }

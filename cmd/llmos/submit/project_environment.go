@@ -112,7 +112,7 @@ func (p *Preparer) attachEnvironment(ctx context.Context, r *environmentRequest)
 	if found.GetArtifact() == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s did not store the environment", build).Hint("for details, run: llmos why %s", build)
 	}
-	if slices.ContainsFunc(found.BuildInputs, r.hasOtherVariables) {
+	if slices.ContainsFunc(found.BuildInputs, r.hasOtherVariables) || len(r.toolConflicts(found.BuildInputs)) > 0 {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "a build with other environment variables has replaced the result of job %s", build).
 			Hint("submit the job again")
 	}
@@ -130,6 +130,18 @@ func (p *Preparer) waitsForBuild(r *environmentRequest) bool {
 func (r *environmentRequest) hasOtherVariables(in *pb.BuildInput) bool {
 	digest, isNamed := envspec.MeasureNamedVariables(r.options, in.Name)
 	return isNamed && digest != hex.EncodeToString(in.Digest)
+}
+
+// toolConflicts returns the variables that had another value when a tool ran in the recorded build.
+func (r *environmentRequest) toolConflicts(recorded []*pb.BuildInput) []string {
+	return envspec.ParseToolVariables(inputNames(recorded)).Conflicts(r.options.Variables, r.env[envspec.IgnoredVariablesEnv])
+}
+
+func inputNames(recorded []*pb.BuildInput) (names []string) {
+	for _, in := range recorded {
+		names = append(names, in.Name)
+	}
+	return names
 }
 
 // setVariables selects the environment variables of the build.
@@ -178,10 +190,7 @@ func (r *environmentRequest) measure(ctx context.Context, names []string) (envsp
 // "" if the environment is valid, and otherwise the key to try next and the names of the changed inputs.
 // outdated counts the environments that were rejected before.
 func (r *environmentRequest) checkInputs(ctx context.Context, key string, recorded []*pb.BuildInput, outdated int) (next string, changed []string, err error) {
-	var names []string
-	for _, in := range recorded {
-		names = append(names, in.Name)
-	}
+	names := inputNames(recorded)
 	if len(recorded) == 0 && outdated == 0 { // an earlier release has built the environment
 		names = r.project.GuessedInputs()
 	}
@@ -191,8 +200,14 @@ func (r *environmentRequest) checkInputs(ctx context.Context, key string, record
 			changed = append(changed, in.Name)
 		}
 	}
-	if err != nil || len(names) == 0 || len(recorded) > 0 && len(changed) == 0 || outdated >= maxOutdatedEnvironments {
+	hasConflicts := len(r.toolConflicts(recorded)) > 0
+	isValid := len(names) == 0 || len(recorded) > 0 && len(changed) == 0 && !hasConflicts
+	if err != nil || isValid || outdated >= maxOutdatedEnvironments {
 		return "", nil, err
+	}
+	if hasConflicts {
+		relevant := envspec.NewToolVariables(r.options.Variables).Without(r.env[envspec.IgnoredVariablesEnv])
+		key = envspec.Digest(key, map[string]string(relevant))
 	}
 	if outdated+1 == maxOutdatedEnvironments {
 		current, err = r.measure(ctx, []string{envspec.TreeInput + ".", envspec.GitTagsInput})
@@ -211,7 +226,7 @@ func (p *Preparer) findEnvironment(ctx context.Context, r *environmentRequest, n
 // the job that builds the environment.
 func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) (ref *pb.ArtifactRef, build string, err error) {
 	key, err := r.firstKey()
-	var changed []string
+	var changed, conflicts []string
 	for attempt, outdated := 1, 0; err == nil; {
 		ref = &pb.ArtifactRef{Name: r.queue() + "/env-" + key[:nameDigits]}
 		var found *pb.ResolveInputResponse
@@ -220,9 +235,9 @@ func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) 
 		}
 		if found.GetArtifact() != nil {
 			if key, changed, err = r.checkInputs(ctx, key, found.BuildInputs, outdated); key == "" {
-				p.warnAboutToolVariables(r, found.BuildInputs)
 				return found.Artifact, "", err
 			}
+			conflicts = r.toolConflicts(found.BuildInputs)
 			outdated++
 			continue
 		}
@@ -234,6 +249,8 @@ func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) 
 		}
 		if build != "" && len(changed) > 0 {
 			p.Notify("a cached environment does not match: %s", describeChangedInputs(changed))
+		} else if build != "" && len(conflicts) > 0 {
+			p.Notify("a cached environment does not match: %s", describeToolConflicts(conflicts))
 		}
 		if build != "" || isLast {
 			break
@@ -245,15 +262,10 @@ func (p *Preparer) findOrStartBuild(ctx context.Context, r *environmentRequest) 
 	return ref, build, err
 }
 
-// warnAboutToolVariables warns if a tool in the build of a valid environment had other variables.
-func (p *Preparer) warnAboutToolVariables(r *environmentRequest, recorded []*pb.BuildInput) {
-	var names []string
-	for _, in := range recorded {
-		names = append(names, in.Name)
-	}
-	if note := envspec.ParseToolVariables(names).Note("the cached environment", r.options.Variables); note != "" {
-		p.warnOnce(note)
-	}
+func describeToolConflicts(names []string) string {
+	const maxShown = 10
+	return fmt.Sprintf("a build tool ran with another value of %s; if no tool reads a variable, exempt it, as in: -e %s=%s",
+		humanize.TruncatedList(names, maxShown), envspec.IgnoredVariablesEnv, names[0])
 }
 
 func describeChangedInputs(names []string) string {

@@ -126,26 +126,33 @@ func TestWheelWithATransformedSecretStaysOnItsNode(t *testing.T) {
 	})
 }
 
-func TestReuseNamesTheVariablesThatAToolCanHaveRead(t *testing.T) {
-	const note = " was built with another value of FLAVOR; if a build tool reads such a variable, name it in the setup script, as in: # FLAVOR"
-	const noNote = "!another value"
+func TestBuildWithAToolDependsOnAllVariables(t *testing.T) {
+	const cause = "a build tool ran with another value of FLAVOR; " +
+		"if no tool reads a variable, exempt it, as in: -e BUILD_IGNORES_FOR_LLMOS=FLAVOR"
 	l := startPythonLaptop(t)
 	l.publishProbe(`subprocess.getoutput("env | grep -i ^flavor=")`)
-	run := func(requirements, flavor, setup string, want ...string) {
+	run := func(requirements, flavor, seed string, want ...string) {
 		t.Helper()
 		l.writeProjectFiles("requirements.txt", requirements)
-		l.runJob("-e", "SEED=1", "-e", "FLAVOR="+flavor, "--setup", setup, "--", "python", "-m", "kernels").checkOutput(0, want...)
+		l.runJob("-e", "BUILD_IGNORES_FOR_LLMOS=RATE,SEE*", "-e", "SEED="+seed, "-e", "FLAVOR="+flavor, "--", "python", "-m", "kernels").
+			checkOutput(0, want...)
 	}
-	run("kernels", "x", "true", "FLAVOR=x", noNote)
-	run("kernels", "x", "true", noBuild, noNote)
-	run("kernels", "y", "true", noBuild, "the cached environment"+note)
-	run("kernels\nb", "y", "true", "FLAVOR=x", ".whl"+note)
-	run("kernels\nb", "y", "true", noBuild, "the cached environment"+note)
-	run("kernels\nb", "y", "# FLAVOR", "FLAVOR=y", noNote)
+	run("kernels", "x", "1", "FLAVOR=x")
+	run("kernels", "y", "1", "FLAVOR=y", cause)
+	run("kernels", "x", "2", "FLAVOR=x", noBuild)
+	run("kernels", "y", "2", "FLAVOR=y", noBuild)
+	run("kernels\nb", "x", "3", "FLAVOR=x", "reusing kernels")
+}
 
+func TestBuildWithoutAToolIgnoresUnusedVariables(t *testing.T) {
+	l := startPythonLaptop(t)
 	l.publishKernels("without a tool", "")
-	run("c", "x", "uv pip install kernels", "without a tool", noNote)
-	run("c", "y", "uv pip install kernels", noBuild, noNote)
+	l.writeProjectFiles("requirements.txt", "c")
+	run := func(flavor string) commandResult {
+		return l.runJob("-e", "FLAVOR="+flavor, "--setup", "uv pip install kernels", "--", "python", "-m", "kernels")
+	}
+	run("x").checkOutput(0, "without a tool")
+	run("y").checkOutput(0, "without a tool", noBuild)
 }
 
 func (l *laptop) setSecret(name, value string) {
