@@ -225,7 +225,6 @@ touch up; while :; do sleep 0.05; done`)
 			}
 		}
 		s.want("srun --auto-resume=1 echo ran", "ran")
-		s.want("llmos plan -- sh job.sh 2>&1 | grep -c 'ignores the #SBATCH lines'", "1")
 	})
 }
 

@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -63,8 +61,8 @@ func LoadSubmission(a *clibase.App, cmd *cobra.Command, flags *SpecFlags, args [
 		if err != nil {
 			return nil, err
 		}
-		warnAboutSlurmScript(a, args)
-		return &Submission{Specs: []*pb.JobSpec{spec}, Dependencies: [][]int{make([]int, len(spec.After))}}, nil
+		b := &Submission{Specs: []*pb.JobSpec{spec}, Dependencies: [][]int{make([]int, len(spec.After))}}
+		return b, b.rejectSlurmScripts(a, flags)
 	}
 	if len(args) > 1 && cmd.Flags().Changed("name") {
 		return nil, clibase.InvalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
@@ -88,7 +86,7 @@ func LoadSubmission(a *clibase.App, cmd *cobra.Command, flags *SpecFlags, args [
 	for _, f := range sorted {
 		b.Specs = append(b.Specs, f.Spec)
 	}
-	return b, nil
+	return b, b.rejectSlurmScripts(a, flags)
 }
 
 // loadJobFile reads one job file and applies the flags as overrides. The name "-" means standard
@@ -129,26 +127,6 @@ func (s *Submission) AddErrorLocation(err error, i int) error {
 		at = fmt.Sprintf("%s:%d", at, line)
 	}
 	return f.At(at+": "+field, 0)
-}
-
-// warnAboutSlurmScript warns if a command runs a local script that has #SBATCH lines.
-func warnAboutSlurmScript(a *clibase.App, command []string) {
-	const headerBytes = 16 << 10
-	for _, name := range command[:min(len(command), 2)] {
-		path, _ := a.AbsPath(name)
-		if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
-			continue
-		}
-		f, err := os.Open(path)
-		if err != nil {
-			continue
-		}
-		header, _ := io.ReadAll(io.LimitReader(f, headerBytes))
-		_ = f.Close()
-		if slurm.HasDirectives(string(header)) {
-			a.Eprintf("warning: llmos run ignores the #SBATCH lines in %s; to apply them, run: llmos sbatch %s\n", name, name)
-		}
-	}
 }
 
 // UnsetDefaultReplicas clears a replica count that the user did not specify, so that an update
