@@ -13,10 +13,12 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/bounds"
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -168,12 +170,12 @@ func (t *TaskSocket) handleSubmitJob(w http.ResponseWriter, r *http.Request) (*p
 		return nil, err
 	}
 	defer done()
+	if req.Spec == nil { // the CLI uploads the changes itself
+		ctx = metadata.AppendToOutgoingContext(ctx, compat.ChangedCodeMetadataKey, t.describeCodeChange(ctx))
+	}
 	resp, err := t.api.leaderClient().SubmitForTask(ctx, req)
 	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_UNKNOWN || kind == pb.ErrorKind_ERROR_KIND_TIMEOUT {
 		return nil, fault.From(err).Hint("the job may have been submitted; to retry without creating a duplicate, send the header Idempotency-Key: %s", req.RequestId)
-	}
-	if err == nil && req.Spec == nil { // the CLI uploads the changes itself
-		resp.Warnings = append(resp.Warnings, t.changedCodeWarnings(ctx)...)
 	}
 	return resp, err
 }

@@ -87,6 +87,9 @@ func (s *Server) newReverseProxy(alpn string, protocols http.Protocols) *httputi
 			r.Out.Header.Del("Authorization")
 			r.Out.Header.Del("Cookie")
 			r.Out.Header.Set(compat.TaskMetadataKey, r.In.Context().Value(taskIDContextKey{}).(string))
+			if change, isSet := r.In.Context().Value(codeChangeContextKey{}).(string); isSet {
+				r.Out.Header.Set(compat.ChangedCodeMetadataKey, change)
+			}
 		},
 		ModifyResponse: moveStatusToTrailers,
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
@@ -111,7 +114,10 @@ func moveStatusToTrailers(resp *http.Response) error {
 	return nil
 }
 
-type taskIDContextKey struct{}
+type (
+	taskIDContextKey     struct{}
+	codeChangeContextKey struct{} // for the result of describeCodeChange
+)
 
 // dialAnyServer connects to the first reachable server.
 func (s *Server) dialAnyServer(ctx context.Context, alpn string) (net.Conn, error) {
@@ -137,6 +143,9 @@ func (t *TaskSocket) tryProxyToCluster(w http.ResponseWriter, r *http.Request) b
 	if !isGRPC {
 		// The read timeout would otherwise abort a long-running response.
 		_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
+		if r.Method == http.MethodPost && strings.TrimSuffix(r.URL.Path, ":submit") == httpAPIPrefix+"jobs" {
+			r = r.WithContext(context.WithValue(r.Context(), codeChangeContextKey{}, t.describeCodeChange(r.Context())))
+		}
 		t.proxyRateLimited(w, r, relay.httpProxy)
 		return true
 	}

@@ -36,28 +36,25 @@ func (t *TaskSocket) handleGetWorkdir() (*pb.TaskWorkdir, error) {
 	return w, nil
 }
 
-// changedCodeWarnings returns a warning if the task has changed its uploaded code. Only the CLI can
-// upload the changes, because the ignore rules and the dependencies require the user's programs.
-func (t *TaskSocket) changedCodeWarnings(ctx context.Context) []string {
-	const consequence = "a job that inherits this task's code gets the files as they were when the task started; " +
-		"to submit the current files, run: $LLMOS_PROGRAM run FILE"
+// describeCodeChange returns the value of compat.ChangedCodeMetadataKey, or "" if the task has its uploaded code.
+// Only the CLI can upload the changes, because the ignore rules and the dependencies require the user's programs.
+func (t *TaskSocket) describeCodeChange(ctx context.Context) string {
 	isCode := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_CODE }
 	if !slices.ContainsFunc(t.task.GetInputs(), isCode) {
-		return nil
+		return ""
 	}
 	if taskenv.ProjectInVolume(t.task) != "" {
-		return []string{"a job that inherits this task's code gets the files with which the workspace was created; " +
-			"to submit the current files, run: $LLMOS_PROGRAM run FILE"}
+		return "the workspace has its own copy of the files"
 	}
 	dir := t.api.Site.TaskDir(t.task.GetTask().GetId())
 	changed, err := codecopy.FindChange(ctx, dir, t.resultPaths(dir))
 	switch {
 	case err != nil:
-		return []string{fmt.Sprintf("cannot check for changed files (%v), and %s", err, consequence)}
+		return fmt.Sprintf("the agent cannot check for changed files: %+.200q", err)
 	case changed != "":
-		return []string{fmt.Sprintf("%q has changed, but %s", changed, consequence)}
+		return fmt.Sprintf("%+.200q has changed", changed)
 	}
-	return nil
+	return ""
 }
 
 // resultPaths returns the checkpoint directory and the outputs that are in the private directory.

@@ -28,6 +28,10 @@ const ProtocolMetadataKey = "llmos-protocol"
 // call. Servers trust the value only from agents.
 const TaskMetadataKey = "llmos-task"
 
+// ChangedCodeMetadataKey is the gRPC metadata key with which an agent reports why a task's files differ from
+// the task's uploaded code. The value is ASCII.
+const ChangedCodeMetadataKey = "llmos-changed-code"
+
 // NoticeMetadataKey is the key of the gRPC trailer that holds a server's notices for the user. The
 // suffix -bin allows text that is not ASCII.
 const NoticeMetadataKey = "llmos-notice-bin"

@@ -242,7 +242,11 @@ func (i *authInterceptor) forwardStream(ctx context.Context, conn *grpc.ClientCo
 // withForwardedCaller returns an outgoing context whose metadata identifies the original caller to
 // the leader.
 func withForwardedCaller(ctx context.Context, c callInfo) context.Context {
-	return metadata.NewOutgoingContext(ctx, metadata.Pairs(callerMetadataKey, formatCaller(c), auth.CallerAddrMetadataKey, auth.CallerAddr(ctx), compat.TaskMetadataKey, c.task))
+	return metadata.NewOutgoingContext(ctx, metadata.Pairs(
+		callerMetadataKey, formatCaller(c),
+		auth.CallerAddrMetadataKey, auth.CallerAddr(ctx),
+		compat.TaskMetadataKey, c.task,
+		compat.ChangedCodeMetadataKey, reportedCodeChange(ctx)))
 }
 
 func formatCaller(c callInfo) string {

@@ -12,7 +12,9 @@ import (
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/server/auth"
+	"llmos/server/jobspec"
 	"llmos/transport"
 )
 
@@ -123,6 +125,7 @@ func confineTaskSubmissions(ctx context.Context, b Backend, reqs ...*pb.SubmitJo
 		if req.GetSpec() == nil { // rejected later
 			continue
 		}
+		rolesWithOwnCode := countRolesWithCode(req.Spec)
 		if err := a.confineSubmittedSpec(req.Spec); err != nil {
 			return err
 		}
@@ -131,6 +134,25 @@ func confineTaskSubmissions(ctx context.Context, b Backend, reqs ...*pb.SubmitJo
 		} else {
 			req.RequestId = taskScopedRequestID(a.job.Id, cmp.Or(req.RequestId, b.NewRequestID()))
 		}
+		inheritsCode := countRolesWithCode(req.Spec) > rolesWithOwnCode
+		if change := reportedCodeChange(ctx); change != "" && inheritsCode && st.RequestRecord(req.RequestId) == nil {
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the job would run the code with which this task started, but %s", change).
+				Hint("to submit the current files, run: $LLMOS_PROGRAM run FILE")
+		}
 	}
 	return nil
+}
+
+// reportedCodeChange returns the reason why the calling task's files differ from its uploaded code, or "".
+func reportedCodeChange(ctx context.Context) string {
+	return strings.Join(metadata.ValueFromIncomingContext(ctx, compat.ChangedCodeMetadataKey), "")
+}
+
+func countRolesWithCode(spec *pb.JobSpec) (n int) {
+	for _, role := range subjobs.Roles(spec) {
+		if jobspec.FindInput(role, pb.InputUse_INPUT_USE_CODE) != nil {
+			n++
+		}
+	}
+	return n
 }

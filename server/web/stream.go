@@ -32,10 +32,11 @@ const (
 )
 
 // rpcContext returns the context for an in-process call. The metadata has the request's protocol
-// version and task header.
+// version and task headers.
 func rpcContext(r *http.Request) context.Context {
 	md := metadata.Pairs(
 		compat.ProtocolMetadataKey, r.Header.Get(compat.ProtocolMetadataKey),
+		compat.ChangedCodeMetadataKey, r.Header.Get(compat.ChangedCodeMetadataKey),
 		compat.TaskMetadataKey, r.Header.Get(compat.TaskMetadataKey))
 	return metadata.NewIncomingContext(r.Context(), md)
 }

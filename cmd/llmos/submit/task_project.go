@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
-	"errors"
-	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -29,12 +27,10 @@ func (p *Preparer) prepareRoleInTask(ctx context.Context, spec *pb.JobSpec, role
 	t := p.currentTask(ctx)
 	local := p.Sources.Projects[role]
 	explicit := local.Code == jobspec.CodeUpload || local.NamesDependencies()
-	if t.err != nil && (explicit || fault.Kind(t.err) == pb.ErrorKind_ERROR_KIND_DENIED) {
-		return nil, false, t.err
-	}
 	if t.err != nil {
-		if role.Workdir == "" || project.IsHomeOrAbove(role.Workdir, p.getenv("HOME")) {
-			p.warnAboutOriginalCode(t.err)
+		needsFiles := explicit || role.Workdir == "" || project.IsHomeOrAbove(role.Workdir, p.getenv("HOME"))
+		if needsFiles || fault.Kind(t.err) == pb.ErrorKind_ERROR_KIND_DENIED {
+			return nil, false, t.err
 		}
 		return nil, true, nil
 	}
@@ -45,28 +41,8 @@ func (p *Preparer) prepareRoleInTask(ctx context.Context, spec *pb.JobSpec, role
 		return nil, true, nil
 	}
 	spec.Queue = cmp.Or(spec.Queue, t.job.Spec.Queue)
-	before := proto.CloneOf(role)
 	role.Workdir = ""
-	err = p.attachTaskProject(ctx, spec, role, local)
-	if err == nil || explicit || ctx.Err() != nil {
-		return t.nodes(), true, err
-	}
-	p.warnAboutOriginalCode(err)
-	role.Inputs = role.Inputs[:len(before.Inputs)]
-	if _, isPrivate := t.dir.Locate(before.Workdir); !isPrivate || !project.IsHomeOrAbove(before.Workdir, t.dir.Root) {
-		role.Workdir = before.Workdir
-	}
-	return nil, true, nil
-}
-
-func (p *Preparer) warnAboutOriginalCode(cause error) {
-	p.warnOnce("the job gets this task's files as they were when the task started, because llmos cannot upload the changes: " + describeError(cause))
-}
-
-// describeError returns the message and the hint of an error in one line.
-func describeError(err error) string {
-	f := fault.From(err).Fault
-	return strings.TrimSuffix(f.Message+"; "+f.Hint, "; ")
+	return t.nodes(), true, p.attachTaskProject(ctx, spec, role, local)
 }
 
 // sourceDir returns the directory of which a role gets a copy, or "".
@@ -169,21 +145,18 @@ func (t *submittingTask) inheritInputs(role *pb.RoleSpec, keep func(*pb.InputSpe
 }
 
 // attachTaskEnvironment adds the task's environment to r.role, or a new environment if the changed files
-// select other dependencies.
+// or the job's variables select another build.
 func (p *Preparer) attachTaskEnvironment(ctx context.Context, r *environmentRequest, changes []string) error {
 	isOutdated, err := p.isTaskEnvironmentOutdated(ctx, r, changes)
-	if isOutdated {
-		if err = p.rebuildTaskEnvironment(ctx, r); err == nil {
-			return nil
-		}
-	}
-	if ctx.Err() != nil {
-		return ctx.Err()
+	if err == nil && !isOutdated {
+		isOutdated, err = p.overridesBuildVariable(ctx, r)
 	}
 	if err != nil {
-		p.warnOnce("the job gets this task's dependencies, because llmos cannot install the changed dependencies: " + describeError(err))
+		return err
 	}
-	r.role.Inputs = nil
+	if isOutdated {
+		return p.rebuildTaskEnvironment(ctx, r)
+	}
 	p.task.inheritInputs(r.role, func(in *pb.InputSpec) bool { return in.Use != pb.InputUse_INPUT_USE_CODE })
 	return nil
 }
@@ -192,13 +165,47 @@ func (p *Preparer) rebuildTaskEnvironment(ctx context.Context, r *environmentReq
 	t := p.task
 	switch {
 	case t.hasWorkspace():
-		return errors.New("they use files outside the working directory; submit the job from your own machine")
+		return cmdutil.InvalidInputf("the job needs a new build, but its dependencies use files outside the task's working directory").
+			Hint("submit the job from your own machine")
 	case t.input(pb.InputUse_INPUT_USE_ENVIRONMENT) != nil && recipeOf(t.role) == nil:
-		return fmt.Errorf("job %s does not record how they were installed; use --requirements", t.job.Id)
+		return cmdutil.InvalidInputf("the job needs a new build, but job %s does not record how to install the dependencies", t.job.Id).
+			Hint("name the dependency file with --requirements")
 	case !r.hasDependencies():
 		return nil
 	}
 	return p.attachEnvironment(ctx, r)
+}
+
+// overridesBuildVariable reports whether the job sets another value than the task for a variable that the
+// build of the task's environment can have used.
+func (p *Preparer) overridesBuildVariable(ctx context.Context, r *environmentRequest) (bool, error) {
+	own := p.task.input(pb.InputUse_INPUT_USE_ENVIRONMENT)
+	ofTask := &environmentRequest{spec: r.spec, role: p.task.buildRole(&pb.RoleSpec{}), nodes: r.nodes, project: r.project}
+	if own == nil || maps.Equal(ofTask.role.Env, r.role.Env) {
+		return false, nil
+	}
+	found, err := p.findEnvironment(ctx, r, own.Artifact.GetName())
+	if err != nil {
+		return false, err
+	}
+	ofTask.setVariables(ctx)
+	r.setVariables(ctx)
+	before, after := ofTask.options.Variables, r.options.Variables
+	inSetup := envspec.VariablesIn([]byte(r.setup), after)
+	for name, digest := range after {
+		if digest != before[name] && (envspec.IsBuildVariable(name) || inSetup[name] != "") {
+			return true, nil
+		}
+	}
+	inputs := inputNames(found.BuildInputs)
+	for _, input := range inputs {
+		old, _ := envspec.MeasureNamedVariables(ofTask.options, input)
+		if current, _ := envspec.MeasureNamedVariables(r.options, input); current != old {
+			return true, nil
+		}
+	}
+	ranTool := envspec.ParseToolVariables(inputs) != nil
+	return ranTool && len(envspec.NewToolVariables(before).Conflicts(after, r.env[envspec.IgnoredVariablesEnv])) > 0, nil
 }
 
 // isTaskEnvironmentOutdated reports whether the changed paths affect the dependencies. It measures only the

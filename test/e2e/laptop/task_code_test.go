@@ -38,8 +38,8 @@ func TestJobGetsTheFilesOfItsSubmittingTask(t *testing.T) {
 	t.Run("a subdirectory has the ignore rules of its parents", func(*testing.T) {
 		l.inShell(`cd sub; echo x > run.log; llmos run --follow -- grep -r '' .`).checkOutput(0, "./rate:nested", "!./run.log")
 	})
-	t.Run("a failed upload warns", func(*testing.T) {
-		l.inShell(`llmos run --follow --code-limit 10 -- cat rate`).checkOutput(0, "first", "warning: the job gets this task's files as they were when the task started")
+	t.Run("a failed upload rejects the job", func(*testing.T) {
+		l.inShell(`llmos run --follow --code-limit 10 -- cat rate`).checkOutput(7, "exceeds the limit")
 		l.inShell(`llmos run --code upload --code-limit 10 -- cat rate`).checkOutput(7, "exceeds the limit")
 	})
 	t.Run("a pipeline can write files before it repeats a request", func(*testing.T) {
@@ -49,7 +49,7 @@ func TestJobGetsTheFilesOfItsSubmittingTask(t *testing.T) {
 	})
 }
 
-func TestTaskAPIWarnsAboutChangedCode(t *testing.T) {
+func TestTaskAPIRejectsOutdatedCode(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("curl is not installed")
 	}
@@ -58,15 +58,22 @@ func TestTaskAPIWarnsAboutChangedCode(t *testing.T) {
 	l.runCLI("run", "--name", "box", "--may", "submit", "--save", "out=results", "--", "sleep", "600").checkOutput(0)
 	wait.For(t, "the job to start", func() bool { return l.inShell("true").code == 0 })
 	// Each job has its own name, because the previous job can still be running.
-	submit := func(name string) string {
-		return `; curl -sS --unix-socket "$LLMOS_API" http://llmos/v1/jobs --data-binary '{name: ` + name + `, command: cat rate}'`
+	post := func(path, name, fields string) string {
+		return `; curl -sS --unix-socket "$LLMOS_API" http://llmos` + path + ` -H 'Content-Type: application/yaml' ` +
+			`-H 'Idempotency-Key: ` + name + `' --data-binary '{name: ` + name + `, command: cat rate` + fields + `}'`
 	}
-	const warning = `\" has changed, but a job that inherits this task's code gets the files as they were when the task started; ` +
-		"to submit the current files, run: $LLMOS_PROGRAM run FILE"
-	l.inShell("mkdir -p out .cache; touch out/model .cache/x .bash_history"+submit("same")).checkOutput(0, "job_id", "!changed")
-	l.inShell("mkdir new; touch new/file"+submit("added")).checkOutput(0, "new/file"+warning)
-	l.inShell("rm old"+submit("removed")).checkOutput(0, "old"+warning)
-	l.inShell("echo later > rate"+submit("edited")).checkOutput(0, "rate"+warning)
+	submit := func(name string) string { return post("/v1/jobs", name, "") }
+	rejection := func(file string) []string {
+		return []string{`the job would run the code with which this task started, but \"` + file + `\" has changed`,
+			"to submit the current files, run: $LLMOS_PROGRAM run FILE", "!job_id"}
+	}
+	l.inShell("mkdir -p out .cache; touch out/model .cache/x .bash_history"+submit("same")).checkOutput(0, "same-1", "!changed")
+	l.inShell("mkdir new; touch new/file"+submit("added")).checkOutput(0, rejection("new/file")...)
+	l.inShell("true"+submit("same")).checkOutput(0, "same-1")
+	l.inShell("rm old"+submit("removed")).checkOutput(0, rejection("old")...)
+	l.inShell("echo later > rate"+submit("edited")).checkOutput(0, rejection("rate")...)
+	l.inShell("true"+post("/api/v1/jobs", "proxied", "")).checkOutput(0, rejection("rate")...)
+	l.inShell("true"+post("/v1/jobs", "elsewhere", ", workdir: /")).checkOutput(0, "elsewhere-1")
 }
 
 func TestJobGetsTheDependenciesOfItsSubmittingTask(t *testing.T) {
@@ -75,6 +82,8 @@ func TestJobGetsTheDependenciesOfItsSubmittingTask(t *testing.T) {
 	l.flags = append([]string{"shell", "--keep", "--name", "box"}, l.flags[2:]...)
 	l.runJob("--requirements", "deps.txt", "--setup", `mkdir -p "${LLMOS_ENV}/marks/setup"`, "--", "true").checkOutput(0)
 	l.inShell(`echo 'print("edited")' >> show.py; llmos run --follow -- python show.py`).checkOutput(0, "a is 1", "edited", "!installing", "!warning")
+	l.inShell(`llmos run --follow -e SEED=1 -- python show.py`).checkOutput(0, "a is 1", "!installing")
+	l.inShell(`llmos run --follow -e CFLAGS=-O0 -- python show.py`).checkOutput(0, "a is 1", "installing")
 	l.inShell(`echo a==2 > deps.txt; llmos run --follow -- python show.py`).checkOutput(0, "a is 2 ['setup']", "installing the dependencies from deps.txt", "!warning")
 	l.inShell(`llmos run --follow -- python show.py`).checkOutput(0, "a is 2", "!installing")
 }

@@ -51,12 +51,9 @@ def _task_project_fields(queue: str) -> Dict[str, Any]:
     """
     # The path of a built environment can differ in the new task, which must therefore find `python3` in PATH.
     fields = _node_python_fields() if os.environ.get("LLMOS_ENV") == sys.prefix else {}
-    try:
-        spec = json.loads(cli_output(["prepare-project", "--queue", queue], print_warnings=True))
-    except LlmosError as e:
-        cause = str(e).splitlines()[0]
-        print(f"llmos: warning: the function gets this task's files as they were when the task started: {cause}", file=sys.stderr)
-        return fields
+    if shutil.which(find_binary()) is None:
+        return fields  # the servers reject the function if the task's files have changed
+    spec = json.loads(cli_output(["prepare-project", "--queue", queue], print_warnings=True))
     return {**fields, **_input_fields(spec)} if spec["roles"][0]["inputs"] else fields
 
 
