@@ -15,7 +15,7 @@ import (
 )
 
 // BenchmarkLog writes 64 MiB of training output to a task log on disk, once without secrets and
-// once with four secrets to redact.
+// once with ten secrets to redact.
 func BenchmarkLog(b *testing.B) {
 	var text bytes.Buffer
 	for i := 0; text.Len() < 64<<20; i++ {
@@ -24,6 +24,10 @@ func BenchmarkLog(b *testing.B) {
 	var values []Secret
 	for i, v := range []string{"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", "0123456789abcdef0123456789abcdef01234567", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "ghp_16C7e42F292c6912E7710c838347Ae178B4a"} {
 		values = append(values, Secret{Name: fmt.Sprintf("S%d", i), Value: []byte(v), Redact: true})
+	}
+	for i, v := range []string{"correct-horse-battery", "sk-proj-Zx81kQ0vLm2Tn7Yb", "AKIAIOSFODNN7EXAMPLE", "Tr0ub4dor&3xy",
+		"https://hooks.example.com/T024/B31/x9Kq", "postgres://train:s3cr3t@db/runs"} {
+		values = append(values, Secret{Name: fmt.Sprintf("T%d", i), Value: []byte(v), Redact: true})
 	}
 	given, err := WriteSecrets(b.TempDir(), "n-1", "a-1.e1.r0", values)
 	if err != nil {

@@ -276,7 +276,7 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 			if err != nil {
 				return nil, err
 			}
-			resp.Values = append(resp.Values, &pb.SecretValue{Name: use.Name, Value: value, Env: use.Env, Hide: use.Hide})
+			resp.Values = append(resp.Values, &pb.SecretValue{Name: use.Name, Value: value, Env: use.Env, Hide: !use.Show})
 		}
 	}
 	return resp, nil

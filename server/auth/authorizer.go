@@ -2,18 +2,14 @@ package auth
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/subjobs"
 	"llmos/server/archive"
 	"llmos/transport"
 )
@@ -245,39 +241,4 @@ func JobVisibilityFilter(ctx context.Context) func(*pb.Job) bool {
 
 func (p *Principal) isAllowedOnJob(action *access.Action, job *pb.Job) bool {
 	return p.IsAllowed(action, state.JobQueue(job.GetSpec()), job.GetUser())
-}
-
-// RedactJobEnv removes the environment variables from a job view unless the caller may exec in the
-// job's tasks. Users often put secrets in environment variables.
-// It also removes the encrypted payload, for every caller.
-func RedactJobEnv(ctx context.Context, v *pb.JobView) *pb.JobView {
-	if len(v.GetJob().GetSealedPayload()) > 0 {
-		v.Job = state.CopyJob(v.Job)
-		v.Job.SealedPayload = nil
-	}
-	job := v.GetJob()
-	previous := job.GetServing().GetPrevious()
-	if !hasEnv(job.GetSpec()) && !hasEnv(previous) || FromContext(ctx).IsAllowed(execActionFor(job), state.JobQueue(job.Spec), job.User) {
-		return v
-	}
-	redacted := state.CopyJob(job)
-	redacted.Spec = withoutEnv(job.Spec)
-	if previous != nil {
-		redacted.Serving = proto.CloneOf(job.Serving)
-		redacted.Serving.Previous = withoutEnv(previous)
-	}
-	v.Job, v.EnvHidden = redacted, true
-	return v
-}
-
-func hasEnv(spec *pb.JobSpec) bool {
-	return slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool { return len(r.Env) > 0 })
-}
-
-func withoutEnv(spec *pb.JobSpec) *pb.JobSpec {
-	spec = proto.CloneOf(spec)
-	for _, r := range subjobs.Roles(spec) {
-		r.Env = nil
-	}
-	return spec
 }

@@ -150,7 +150,11 @@ func (d *decoder) decodeSecrets(n *yamlNode, field string, r *pb.RoleSpec) {
 		use, at := &pb.SecretUse{Name: e.key}, field+"."+e.key
 		d.lines[at] = e.line
 		if r.Secrets = append(r.Secrets, use); e.value.kind == kindMapping {
-			d.decodeMapping(e.value, at+".", []fieldRule{{"secret", d.stringReader(&use.Secret)}, {"env", d.boolReader(&use.Env)}, {"hide", d.boolReader(&use.Hide)}})
+			readHide := func(n *yamlNode, field string) {
+				d.boolReader(&use.Hide)(n, field)
+				use.Show = !use.Hide
+			}
+			d.decodeMapping(e.value, at+".", []fieldRule{{"secret", d.stringReader(&use.Secret)}, {"env", d.boolReader(&use.Env)}, {"hide", readHide}})
 		} else {
 			d.stringReader(&use.Secret)(e.value, at)
 		}

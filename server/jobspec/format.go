@@ -279,6 +279,9 @@ func roleFields(r *pb.RoleSpec, ownerHasCode bool) (m yamlMapping) {
 		s.text("secret", use.Secret)
 		s.flag("env", use.Env)
 		s.flag("hide", use.Hide)
+		if use.Show {
+			s.literal("hide", "false")
+		}
 		secrets.mapping(use.Name, s)
 	}
 	m.mapping("secrets", secrets)

@@ -17,6 +17,7 @@ import (
 const (
 	secretOptionEnv  = "env"
 	secretOptionHide = "hide"
+	secretOptionShow = "show"
 )
 
 const maxSecretNameBytes = limits.IDBytes
@@ -26,7 +27,7 @@ var (
 )
 
 // parseSecretUse parses the command-line form NAME=SECRET, such as HF_TOKEN=hf-token. The suffix
-// :env also sets an environment variable, and :hide redacts the value in the log.
+// :env also sets an environment variable, and :show leaves the value unmasked in the log. :hide states the default.
 func parseSecretUse(text string) (*pb.SecretUse, error) {
 	name, rest, named := strings.Cut(text, "=")
 	words := strings.Split(rest, ":")
@@ -37,6 +38,8 @@ func parseSecretUse(text string) (*pb.SecretUse, error) {
 			use.Env = true
 		case secretOptionHide:
 			use.Hide = true
+		case secretOptionShow:
+			use.Show = true
 		default:
 			problem = true
 		}
@@ -48,7 +51,7 @@ func parseSecretUse(text string) (*pb.SecretUse, error) {
 	return use, nil
 }
 
-// ParseSecretUses parses a list of secrets in the form NAME=SECRET[:env][:hide].
+// ParseSecretUses parses a list of secrets in the form NAME=SECRET[:env][:show].
 func ParseSecretUses(texts []string) (all []*pb.SecretUse, err error) {
 	for _, text := range texts {
 		use, err := parseSecretUse(text)
@@ -79,6 +82,8 @@ func validateSecretUses(r *pb.RoleSpec) (errs []*fault.Error) {
 		case len(use.Secret) > maxSecretNameBytes || !secretPattern().MatchString(use.Secret):
 			e = invalidf("invalid secret name %s", fault.Quoted(use.Secret)).
 				Hint("use the secret's name without the queue, such as hf-token; a job can use the secrets of its queue and of the parent queues")
+		case use.Hide && use.Show:
+			e = invalidf("the secret is both hidden and shown in the log").Hint("remove one of the two options")
 		case use.Env && taskconventions.IsReservedEnv(name):
 			e = invalidf("environment variable %s is reserved by llmos and cannot be set from a secret", name).Hint("choose another name")
 		case use.Env && set:

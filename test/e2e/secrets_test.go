@@ -30,7 +30,7 @@ func TestSecretsAreVisibleOnlyToTasks(t *testing.T) {
 	dir := t.TempDir()
 	runs, end, backup := filepath.Join(dir, "runs"), filepath.Join(dir, "end"), filepath.Join(dir, "cluster.backup")
 	script := `set -e; printf %s "$TOKEN" | sha256sum; touch ` + runs + `; until [ -e ` + end + ` ]; do sleep 0.05; done; sha256sum < "$LLMOS_SECRETS/TOKEN"; cat "$LLMOS_SECRETS/TOKEN"`
-	mustRun(t, c, "run", "--name", "confided", "--secret", "TOKEN=hf-token:env:hide", "--", "sh", "-c", script)
+	mustRun(t, c, "run", "--name", "confided", "--secret", "TOKEN=hf-token:env", "--", "sh", "-c", script)
 	wait.For(t, "the task to run", func() bool { _, err := os.Stat(runs); return err == nil })
 	leader, err := c.Leader(c.Ctx)
 	if err != nil {

@@ -1,0 +1,29 @@
+package auth
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestMaskCommandHidesOnlyCredentials(t *testing.T) {
+	// A | separates the arguments.
+	for command, want := range map[string]string{
+		"vllm|serve|m|--api-key|a|b|--port|80":                "vllm|serve|m|--api-key|[hidden]|[hidden]|--port|80",
+		"vllm|serve|--api_key=abc|m":                          "vllm|serve|--api_key=[hidden]|m",
+		"sglang|--admin-api-key|abc":                          "sglang|--admin-api-key|[hidden]",
+		"env|HF_TOKEN=hf_1|train":                             "env|HF_TOKEN=[hidden]|train",
+		"sh|-c|VLLM_API_KEY='a b' vllm --api-key \\\n abc; x": "sh|-c|VLLM_API_KEY=[hidden] vllm --api-key \\\n [hidden]; x",
+		`sh|-c|train --hf_token "hf_1" --password=x`:          `sh|-c|train --hf_token [hidden] --password=[hidden]`,
+		`sh|-c|vllm --api-key "$KEY" --api-key $(cat key)`:    "",
+		"train|--eos-token|end|--max-tokens=5|--sort-key|a":   "",
+		"llama-server|--api-key-file|keys":                    "",
+	} {
+		if want == "" {
+			want = command
+		}
+		if got := maskCommand(strings.Split(command, "|")); !slices.Equal(got, strings.Split(want, "|")) {
+			t.Errorf("maskCommand(%q) = %q, want %q", command, got, want)
+		}
+	}
+}
