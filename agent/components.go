@@ -241,6 +241,7 @@ func startExecDriver(ctx context.Context, cfg Config, h *dataDir) *exec.Driver {
 // describeSandbox returns what the node enforces with the given configuration.
 func describeSandbox(cfg Config, f exec.SandboxFeatures) *pb.NodeSandbox {
 	s := &pb.NodeSandbox{SystemCalls: f.SystemCalls, Devices: f.Devices, RootAgent: os.Geteuid() == 0, Disabled: cfg.NoLandlock}
+	s.TrustedQueues = cfg.TrustedQueues
 	if !s.Disabled {
 		s.Files, s.Processes, s.Signals, s.AbstractSockets = f.Files, f.Processes, f.Signals, f.AbstractSockets
 	}

@@ -138,6 +138,8 @@ type Config struct {
 	// file modes then protect the data directory and other tasks' files. The sandbox blocks that
 	// access, but also prevents tasks from mounting file systems in their own namespaces.
 	NoLandlock bool
+	// TrustedQueues lists the queues whose tasks the node runs even if it cannot isolate them.
+	TrustedQueues []string
 	// PortMin and PortMax are the inclusive bounds of the ports allocated to tasks.
 	PortMin, PortMax int
 	// Executable is the path of the llmos binary, whose hidden subcommands implement the shim and

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
@@ -43,7 +44,9 @@ func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
 	if f := checkSchedulerConfig(next); f != nil {
 		return f
 	}
-	if next.MultiTeam != old.MultiTeam && !c.ChangesMultiTeam { // the setting changed after the leader authorized the command
+	next.MultiTeamOff = next.MultiTeamOff && !next.MultiTeam && a.txn.Supports(stateversion.TeamDefaults)
+	next.MultiTeam = next.MultiTeam || access.ShouldIsolateTeams(a.txn, next)
+	if state.ChangesMultiTeam(old, next) && !c.ChangesMultiTeam { // the setting changed after the leader authorized the command
 		return fieldConflictError("config.multi_team", "to see the current configuration, run: llmos config get", "the setting %s was changed by another request", state.MultiTeamSetting)
 	}
 	if len(c.User) > state.MaxIDBytes {

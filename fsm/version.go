@@ -3,6 +3,7 @@ package fsm
 import (
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/access"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
@@ -62,6 +63,10 @@ func (a *applier) setStateVersion(now *pb.ClusterMeta, version uint32) {
 	a.txn.PutCluster(next)
 	if now.StateVersion < stateversion.VolumeHistory && version >= stateversion.VolumeHistory {
 		a.migrateVolumes()
+	}
+	if now.StateVersion < stateversion.TeamDefaults && version >= stateversion.TeamDefaults {
+		access.DeleteAnonymousUserTokens(a.txn)
+		access.IsolateTeams(a.txn)
 	}
 	a.addEvent("cluster.upgraded", "", "", "", "the cluster was upgraded to state version %d", version)
 }

@@ -59,6 +59,7 @@ func ApplyChange(txn *state.Txn, c *pb.ChangeAccess) *pb.Fault {
 			return f
 		}
 	}
+	IsolateTeams(txn)
 	return nil
 }
 

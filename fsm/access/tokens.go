@@ -83,6 +83,16 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string)
 	return nil
 }
 
+// DeleteAnonymousUserTokens deletes the unused tokens that would make an administrator without naming a user.
+func DeleteAnonymousUserTokens(txn *state.Txn) {
+	for _, k := range slices.Collect(txn.Tokens()) {
+		if k.Role == pb.MemberRole_MEMBER_ROLE_USER && k.Person == "" && k.UsedBy == "" {
+			txn.DeleteToken(k.Id)
+			addEvent(txn, "token.revoked", "join token %s was revoked, because it names no user", k.Id)
+		}
+	}
+}
+
 // truncateText shortens user input to maxQuotedBytes for use in an error message.
 func truncateText(s string) string { return s[:min(len(s), maxQuotedBytes)] }
 

@@ -19,6 +19,16 @@ func NodeCanReadArtifactsOf(n *pb.Node, queue string) bool {
 	return NodeAllowsQueue(n, queue) || slices.ContainsFunc(n.Queues, func(own string) bool { return IsQueueWithin(own, queue) })
 }
 
+// TrustsAllQueues is the entry of NodeSandbox.TrustedQueues that stands for every queue.
+const TrustsAllQueues = "/"
+
+// NodeTrustsQueue reports whether a node runs the tasks of a queue even if it cannot isolate them.
+func NodeTrustsQueue(n *pb.Node, queue string) bool {
+	return slices.ContainsFunc(n.GetSandbox().GetTrustedQueues(), func(above string) bool {
+		return above == TrustsAllQueues || above != "" && IsQueueWithin(queue, above)
+	})
+}
+
 // CountNodesExcluding returns how many of the nodes do not allow a queue.
 func CountNodesExcluding(nodes []*pb.Node, queue string) (count int) {
 	for _, n := range nodes {

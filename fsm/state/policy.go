@@ -27,6 +27,11 @@ func (s *State) IsMultiTeam() bool { return lookupRecord(s.config, schedulerConf
 // IsMultiTeam reports whether the setting security.multi_team is on.
 func (t *Txn) IsMultiTeam() bool { return t.config.record(schedulerConfigKey).GetMultiTeam() }
 
+// ChangesMultiTeam reports whether two configurations differ in the setting security.multi_team.
+func ChangesMultiTeam(old, next *pb.SchedulerConfig) bool {
+	return old.GetMultiTeam() != next.GetMultiTeam() || old.GetMultiTeamOff() != next.GetMultiTeamOff()
+}
+
 // SharesDefaultOutputs reports whether the outputs of jobs in the default queue are visible to all
 // queues.
 func SharesDefaultOutputs(r QueueReader, cluster *pb.ClusterMeta) bool {

@@ -81,6 +81,7 @@ func (s *accessService) previewChange(ctx context.Context, c *pb.ChangeAccess) (
 		out.Changes = access.AppendPolicyChanges(out.Changes, st.AccessPolicy(), txn.AccessPolicy())
 		out.Doubts = append(out.Doubts, access.PolicyWarnings(txn)...)
 	}
+	out.Doubts = append(out.Doubts, secondTeamWarnings(st, txn)...)
 	return out, nil
 }
 

@@ -21,7 +21,7 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 	api := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane"))
 	token := func(role pb.MemberRole) transport.Token {
 		t.Helper()
-		made, err := api.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: role})
+		made, err := api.CreateJoinToken(testContext(t), tokenRequest(role))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -60,7 +60,7 @@ func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 	if j, err := join(token(roleServer), roleServer, "s-000000000003"); err != nil || len(j.CAKeyDER) == 0 || len(j.TaskSecret) == 0 {
 		t.Errorf("joining as a server returned the error %v, want a response with the CA key and the task secret", err)
 	}
-	if _, err := join(token(roleUser), roleUser, "joe"); err != nil {
+	if _, err := join(token(roleUser), roleUser, "u-joe"); err != nil {
 		t.Errorf("joining as a user returned %v, want success", err)
 	}
 	forged := token(roleAgent)
@@ -203,4 +203,11 @@ func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
 	r.mustApply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-000000000001", State: pb.NodeState_NODE_STATE_SILENT}}})
 	r.mustApply(&pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: "n-000000000001"}}})
 	checkErrorKind(t, "a node that was removed", renew(known), denied)
+}
+
+func tokenRequest(role pb.MemberRole) *pb.CreateJoinTokenRequest {
+	if role == roleUser {
+		return &pb.CreateJoinTokenRequest{Role: role, Person: "joe", AccessRole: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: "/"}
+	}
+	return &pb.CreateJoinTokenRequest{Role: role}
 }

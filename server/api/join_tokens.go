@@ -41,6 +41,10 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	if req.GetPerson() != "" {
 		return createUserToken(ctx, s.b, req)
 	}
+	if role == pb.MemberRole_MEMBER_ROLE_USER {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a user token must name its user and the user's role").At("person", 0).
+			Hint("use --for NAME --role member --queue QUEUE; for an administrator, use --for NAME --role admin")
+	}
 	if req.GetLoginTtlMs() != 0 || req.GetExpireLogin() {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a token for a named user can limit the duration of a login").Hint("add --for NAME").At("person", 0)
 	}
@@ -72,9 +76,6 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 		if queue != state.DefaultQueue && st.Queue(queue) == nil {
 			resp.Warnings = append(resp.Warnings, "queue "+queue+" does not exist yet; to list the queues, run: llmos queue ls")
 		}
-	}
-	if role == pb.MemberRole_MEMBER_ROLE_USER && st.AccessPolicy().GetClosedMs() == 0 {
-		resp.Warnings = []string{"this token grants the administrator role, because no user is specified; to grant less, use --for NAME --role member --queue QUEUE"}
 	}
 	return resp, nil
 }

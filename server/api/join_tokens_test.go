@@ -104,7 +104,7 @@ func TestFindServersRequiresProofForCallingAgent(t *testing.T) {
 	r.startServer("s-000000000001")
 	follower := r.startServer("s-000000000002")
 	proofOf := func(role pb.MemberRole, agent string) *pb.FindServersRequest {
-		created, err := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane")).CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: role})
+		created, err := pb.NewClusterServiceClient(r.dialAs(follower, roleUser, "jane")).CreateJoinToken(ctx, tokenRequest(role))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -109,7 +109,7 @@ func authorizeMethod(method string, c callInfo) error {
 		return nil
 	case !c.authenticated:
 		return permissionDenied("%s requires a client certificate issued by this cluster", method).
-			Hint("log in with a token first; to create a user token, an administrator runs: llmos token create --role user")
+			Hint("log in with a token first; to create a user token, an administrator runs: llmos token create --for NAME")
 	case listed && c.task != "":
 		return checkTaskCanCall(method)
 	case listed && slices.Contains(r.roles, c.caller.Role):

@@ -18,7 +18,10 @@ func (t *teamCluster) setSchedulerConfig(user string, config *pb.SchedulerConfig
 
 func TestOnlyAdministratorChangesMultiTeam(t *testing.T) {
 	c := newTeamCluster(t)
-	_, err := c.setSchedulerConfig("nina", &pb.SchedulerConfig{MultiTeam: true})
+	_, err := c.setSchedulerConfig("nina", &pb.SchedulerConfig{MultiTeamOff: true})
+	c.wantError(err, denied, "would change the setting security.multi_team")
+	c.mustSucceed(c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeamOff: true}))
+	_, err = c.setSchedulerConfig("nina", &pb.SchedulerConfig{MultiTeam: true})
 	c.wantError(err, denied, "would change the setting security.multi_team")
 	c.mustSucceed(c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeam: true}))
 	_, err = c.setSchedulerConfig("nina", &pb.SchedulerConfig{Order: "fifo"}) // omitting the field would reset the setting
@@ -29,15 +32,17 @@ func TestOnlyAdministratorChangesMultiTeam(t *testing.T) {
 	c.mustSucceed(c.setSchedulerConfig("nina", &pb.SchedulerConfig{Order: "fifo", MultiTeam: true}))
 
 	// This command was authorized before the setting was turned on.
-	results, err := c.backend.Propose(c.ctx, &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: &pb.SchedulerConfig{}}}})
+	stale := &pb.SetSchedulerConfig{Config: &pb.SchedulerConfig{MultiTeamOff: true}}
+	results, err := c.backend.Propose(c.ctx, &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: stale}})
 	if err != nil || results[0].GetFault().GetKind() != pb.ErrorKind_ERROR_KIND_CONFLICT || !c.f.State().IsMultiTeam() {
-		t.Errorf("Propose(an empty configuration) = %v, %v; want a conflict that keeps the setting", results, err)
+		t.Errorf("Propose(the earlier configuration) = %v, %v; want a conflict that keeps the setting", results, err)
 	}
 }
 
 func TestMultiTeamLimitsPriorityOnEveryPath(t *testing.T) {
 	const cause = "which is 50 because the setting security.multi_team is on"
 	c := newTeamCluster(t)
+	c.mustSucceed(c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeamOff: true}))
 	urgent := func(spec *pb.JobSpec) *pb.JobSpec { spec.Priority = 90; return spec }
 	earlier := c.mustSubmit("rita", urgent(teamJobSpec("earlier", "red")))
 	resp, err := c.setSchedulerConfig("admin", &pb.SchedulerConfig{MultiTeam: true})

@@ -50,7 +50,7 @@ func (s *clusterService) SetSchedulerConfig(ctx context.Context, req *pb.SetSche
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the scheduler configuration was changed by another request").Hint("to see the current configuration, run: llmos config get")
 	}
 	config.ModifyIndex = 0
-	cmd := &pb.SetSchedulerConfig{Config: config, User: callerUserID(ctx), ChangesMultiTeam: config.MultiTeam != st.IsMultiTeam()}
+	cmd := &pb.SetSchedulerConfig{Config: config, User: callerUserID(ctx), ChangesMultiTeam: state.ChangesMultiTeam(st.SchedulerConfig(), config)}
 	if cmd.ChangesMultiTeam {
 		if err := authorizeMultiTeamChange(ctx); err != nil {
 			return nil, err
@@ -62,10 +62,25 @@ func (s *clusterService) SetSchedulerConfig(ctx context.Context, req *pb.SetSche
 	}
 	s.log.Info("scheduling policy changed", "user", callerUserID(ctx))
 	resp := &pb.SetSchedulerConfigResponse{Index: res.Index}
-	if cmd.ChangesMultiTeam && config.MultiTeam {
-		resp.Warnings = securitycheck.MultiTeamWarnings(s.b.LocalState())
+	switch now := s.b.LocalState(); {
+	case !now.IsMultiTeam():
+	case !st.IsMultiTeam():
+		resp.Warnings = securitycheck.MultiTeamWarnings(now, now)
+	case !config.MultiTeam:
+		resp.Warnings = []string{"the setting " + state.MultiTeamSetting + " stays on, because the cluster has several teams; " + multiTeamOptOut}
 	}
 	return resp, nil
+}
+
+const multiTeamOptOut = "if the teams trust each other, run: llmos config set " + state.MultiTeamSetting + "=off"
+
+// secondTeamWarnings returns the consequences of a change that has added the second team to before.
+func secondTeamWarnings(before *state.State, after state.QueueReader) []string {
+	if before.IsMultiTeam() || !after.IsMultiTeam() {
+		return nil
+	}
+	notice := "the cluster has a second team, so llmos isolates the top-level queues and limits their priority; " + multiTeamOptOut
+	return append([]string{notice}, securitycheck.MultiTeamWarnings(before, after)...)
 }
 
 // authorizeMultiTeamChange returns an error unless the caller is an administrator. The error names

@@ -178,11 +178,12 @@ func TestRevokingUserListsCredentialsTheyCreated(t *testing.T) {
 	}
 }
 
-func TestCreatingUnnamedUserTokenWarnsThatItGrantsAdmin(t *testing.T) {
+func TestUserTokenMustNameItsUser(t *testing.T) {
 	r := newFakeCluster(t)
-	resp, err := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
-	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "grants the administrator role") {
-		t.Errorf("CreateJoinToken() = %v, %v; want a warning that the token grants the administrator role", resp, err)
+	api := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "u-first"))
+	resp, err := api.CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
+	if err == nil || !strings.Contains(err.Error(), "a user token must name its user") {
+		t.Errorf("CreateJoinToken() = %v, %v; want an error for the missing user", resp, err)
 	}
 }
 

@@ -15,6 +15,8 @@ func TestUpdateJobsIsAtomicAndSupportsDryRun(t *testing.T) {
 	r := newFakeCluster(t)
 	server := r.startServer("s-000000000001")
 	r.createQueuesUsersAndJobs()
+	withoutPriorityLimit := &pb.SetSchedulerConfig{Config: &pb.SchedulerConfig{MultiTeamOff: true}, ChangesMultiTeam: true}
+	r.mustApply(&pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: withoutPriorityLimit}})
 	for _, job := range []struct{ name, user string }{{"first", "member"}, {"second", "member"}, {"other", "member-of-all"}} {
 		spec := simpleSpec(job.name, 1)
 		spec.Queue = "vision"

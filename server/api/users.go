@@ -39,12 +39,13 @@ func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequ
 	if b.LocalState().Supports(stateversion.Tenants) {
 		record.LoginTtlMs = req.LoginTtlMs
 	}
+	before := b.LocalState()
 	_, err = commitAccessCommands(ctx, b, accessChangeCommands(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{
 		Name: req.Person, Role: req.AccessRole, Queue: req.Queue, Token: record}}}))
 	if err != nil {
 		return nil, err
 	}
-	return &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}, nil
+	return &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs, Warnings: secondTeamWarnings(before, b.LocalState())}, nil
 }
 
 // ListPeople returns the caller and the users whose access the caller may manage, sorted by name.

@@ -17,6 +17,7 @@ import (
 	"llmos/proto/stored"
 	"llmos/server/liveness"
 	"llmos/server/replication"
+	"llmos/server/schedulerinput"
 )
 
 // session is the controller's state for one connected agent. A session opens in phases. First, the
@@ -379,7 +380,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.User, a.JobNumber = cmp.Or(c.guard.UserName(c.st, j.User), j.User), j.Number
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
-		a.Network, a.IsolatedQueue = rules.Network, rules.Isolated
+		a.Network = rules.Network
+		a.IsolatedQueue = schedulerinput.IsolatedQueue(rules, state.JobQueue(j.GetSpec()), a.Role, c.st.Node(t.NodeId))
 		a.PeerHosts = c.peerHosts(s, j)
 		k.sentPeerHosts = a.PeerHosts.GetHosts()
 		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())

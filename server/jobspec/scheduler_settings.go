@@ -77,8 +77,33 @@ var SchedulerSettings = []*SchedulerSetting{
 	newDurationSetting("checkpoint_retention", "7d", "how long the checkpoints of a finished job are kept", false, func(c *pb.SchedulerConfig) *int64 { return &c.CheckpointRetentionMs }),
 	newDurationSetting("ephemeral_retention", "1h", "how long an unreachable ephemeral node is kept; off disables automatic removal", true, func(c *pb.SchedulerConfig) *int64 { return &c.EphemeralRetentionMs }),
 	healthDrainSetting,
-	newSwitchSetting("security.multi_team", settingValueOff, "whether the defaults for several teams apply: isolated queues and a priority limit",
-		func(c *pb.SchedulerConfig) *bool { return &c.MultiTeam }),
+	multiTeamSetting,
+}
+
+const settingValueAuto = "auto"
+
+var multiTeamSetting = &SchedulerSetting{
+	Key:         "security.multi_team",
+	Default:     settingValueAuto,
+	Description: "whether queues are isolated and have a priority limit; auto changes to on when the cluster has two teams (auto, on, off)",
+	get: func(c *pb.SchedulerConfig) string {
+		switch {
+		case c.GetMultiTeam():
+			return settingValueOn
+		case c.GetMultiTeamOff():
+			return settingValueOff
+		}
+		return ""
+	},
+	set: func(c *pb.SchedulerConfig, text string) error {
+		if text != settingValueAuto && text != settingValueOn && text != settingValueOff {
+			return invalidf("invalid value %s: must be auto, on or off", fault.Quoted(text))
+		}
+		c.MultiTeam = text == settingValueOn
+		c.MultiTeamOff = text == settingValueOff
+		return nil
+	},
+	clear: func(c *pb.SchedulerConfig) { c.MultiTeam, c.MultiTeamOff = false, false },
 }
 
 // newSwitchSetting returns a setting that is on or off. The field is true if the value differs from

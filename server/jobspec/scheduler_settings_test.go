@@ -33,6 +33,11 @@ func TestSchedulerSettingsCanBeSetReadAndReset(t *testing.T) {
 	}
 	// Every field of SchedulerConfig must have a setting.
 	config.ModifyIndex = 1
+	off := &pb.SchedulerConfig{MultiTeam: true} // this setting has two fields
+	if err := SetSchedulerSetting(off, "security.multi_team=off"); err != nil || off.MultiTeam {
+		t.Errorf("SetSchedulerSetting(security.multi_team=off) = %v, and left %v", err, off)
+	}
+	proto.Merge(config, off)
 	fields := config.ProtoReflect()
 	for i := range fields.Descriptor().Fields().Len() {
 		if f := fields.Descriptor().Fields().Get(i); !fields.Has(f) {

@@ -29,20 +29,8 @@ const (
 
 // networkConstraints returns the node constraints needed to enforce a queue's network policy and
 // isolation for a job.
-func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []scheduler.NodeExpr) {
-	if rules.Isolated != "" {
-		queue, nodeRemedy, imageRemedy := rules.Isolated, agentRemedy, containerRemedy
-		if rules.MultiTeam { // every other queue is also isolated
-			queue += ", as the setting " + state.MultiTeamSetting + " requires"
-			nodeRemedy, imageRemedy = multiTeamAgentRemedy, multiTeamContainerRemedy
-		}
-		all = append(all, scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
-			Description: "the agent can isolate queue " + queue + " (see llmos agent --check)", Remedy: nodeRemedy})
-		if usesContainerRuntime(spec) {
-			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-				Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + queue, Remedy: imageRemedy})
-		}
-	}
+func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.NodeExpr {
+	all := isolationConstraints(rules, spec)
 	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {
 		return all
 	}
@@ -56,10 +44,37 @@ func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []schedul
 	return all
 }
 
+func isolationConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.NodeExpr {
+	if rules.Isolated == "" {
+		return nil
+	}
+	queue, nodeRemedy, imageRemedy := rules.Isolated, agentRemedy, containerRemedy
+	if rules.MultiTeam { // every other queue is also isolated
+		queue += ", as the setting " + state.MultiTeamSetting + " requires"
+		nodeRemedy, imageRemedy = multiTeamAgentRemedy, multiTeamContainerRemedy
+	}
+	all := []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
+		Description: "the agent can isolate queue " + queue + " (see llmos agent --check)", Remedy: nodeRemedy}}
+	if usesContainerRuntime(spec) {
+		all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
+			Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + queue, Remedy: imageRemedy})
+	}
+	if rules.IsolatedByDefault {
+		for i := range all {
+			all[i] = orTrustsQueue(all[i], state.JobQueue(spec))
+		}
+	}
+	return all
+}
+
 // usesContainerRuntime reports whether a job has an image that Docker or Podman would run on a node
 // that has either runtime.
 func usesContainerRuntime(spec *pb.JobSpec) bool {
-	return slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.Image != "" && !taskconventions.IsImageFile(r.Image) })
+	return slices.ContainsFunc(spec.GetRoles(), needsContainerRuntime)
+}
+
+func needsContainerRuntime(r *pb.RoleSpec) bool {
+	return r.GetImage() != "" && !taskconventions.IsImageFile(r.Image)
 }
 
 // clusterHostsCache caches the host addresses of all nodes for one state.

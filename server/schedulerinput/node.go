@@ -80,6 +80,7 @@ func NodeLabels(n *pb.Node) map[string]string {
 	labels[labelNodeSize] = sizeOfNode(n).label()
 	addMountLabels(n, labels)
 	setQueueLimitLabels(n, labels)
+	setTrustLabels(n, labels)
 	if n.GetEngine().GetFileRunner() != "" {
 		labels[labelRunsImageFiles] = ""
 	}

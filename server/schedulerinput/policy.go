@@ -6,6 +6,7 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
@@ -30,6 +31,9 @@ func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *
 		job.Priority = min(job.Priority, cmp.Or(runAs.Rules.PriorityMax, job.Priority))
 	}
 	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.Rules, spec), runAs.nodeConstraints(spec))
+	if !runAs.User.CanManageNodes() && st.Supports(stateversion.TeamDefaults) {
+		all = append(all, rootAgentConstraint(job.Queue))
+	}
 	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.User, job.Queue, st.Reservation(name)) {
 		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)",
 			"resubmit the job to the reservation's queue, or without the reservation; to list the reservations, run: llmos reserve ls"))

@@ -47,7 +47,7 @@ func TestEachWeaknessProducesItsFinding(t *testing.T) {
 		{"gap queue-nests-containers [red]", func() { f.Queues[0].Rules.NestedContainers = true }},
 		{"gap queue-no-priority-limit [red]", func() { f.Queues[0].Rules.PriorityMax = 0 }},
 		{"note queue-high-priority [red]", func() { f.Queues[0].Rules.PriorityMax = 51 }},
-		{"gap queue-no-network-policy [blue]", func() { f.Queues[1].HasNetworkPolicy = false }},
+		{"note queue-no-network-policy [blue]", func() { f.Queues[1].HasNetworkPolicy = false }},
 		{"gap teams-share-unix-user [blue red]", func() { node.NoSharedFolder = false }},
 		{"gap teams-share-unix-user [blue red]", func() { node.Folders, f.Queues[0].Rules.Account = []*pb.HostFolder{{}}, "train" }},
 		{"gap teams-share-unix-user [blue red]", func() {
@@ -56,6 +56,7 @@ func TestEachWeaknessProducesItsFinding(t *testing.T) {
 		{"", func() { node.NoSharedFolder, f.Queues[0].Rules.Account = false, "red" }},
 		{"", func() { node.NoSharedFolder, f.Queues[0].HasUnmappedUser = false, false }},
 		{"", func() { node.NoSharedFolder, node.Queues = false, []string{"red"} }},
+		{"gap node-trusts-queues [gpu-1]", func() { node.Sandbox.TrustedQueues = []string{"red"} }},
 		{"gap sandbox-unknown [gpu-1]", func() { node.Sandbox = nil }},
 		{"gap agent-not-root [gpu-1]", func() { node.Sandbox = &pb.NodeSandbox{} }},
 		{"gap sandbox-disabled [gpu-1]", func() { node.Sandbox = &pb.NodeSandbox{RootAgent: true, Disabled: true} }},

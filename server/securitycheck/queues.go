@@ -24,8 +24,8 @@ func (r *report) checkQueues(f Facts) {
 		"queue", teamsWhere(f, func(q Queue) bool { return q.Rules.NestedContainers }), "llmos queue apply FILE")
 
 	open := teamsWhere(f, func(q Queue) bool { return !q.HasNetworkPolicy })
-	r.add(rule{"queue-no-network-policy", gap, "Queues have no network policy, so their tasks can connect to any address.",
-		"Set a policy, and add it to your queue file. The policy cluster blocks the internet. To accept the risk, use --network all."},
+	r.add(rule{"queue-no-network-policy", note, "Queues have no network policy, so their tasks can connect to any address.",
+		"If the jobs download nothing, set the policy cluster, which blocks the internet. To remove this note, use --network all."},
 		"queue", open, commandForAll("llmos queue set {} --network cluster", open))
 
 	sharing := teamsSharingUnixUser(f)
@@ -40,6 +40,9 @@ func (r *report) checkQueues(f Facts) {
 	urgent := teamsWhere(f, func(q Queue) bool { return q.Rules.PriorityMax > limits.DefaultPriority })
 	r.add(rule{"queue-high-priority", note, "Queues allow a priority above the default, so their jobs can preempt other teams' jobs.", "Lower the limit unless you intend this."},
 		"queue", urgent, commandForAll("llmos queue set {} --priority-max normal", urgent))
+	trusting := namesWhere(f.Nodes, nodeName, func(n *pb.Node) bool { return len(n.GetSandbox().GetTrustedQueues()) > 0 })
+	r.add(rule{"node-trusts-queues", gap, "Agents run with --trust-queue, so tasks of those queues can run without isolation.",
+		"Remove the flag from each agent's settings, and restart the agent."}, "node", trusting, "llmos agent config")
 	if !f.MultiTeam {
 		r.addForCluster(rule{"multi-team-off", note, "The setting " + state.MultiTeamSetting + " is off, so a new queue is not isolated and has no priority limit.", multiTeamFix}, multiTeamCommand)
 	}

@@ -129,7 +129,7 @@ func TestJoinWithBadTokenIsRejected(t *testing.T) {
 		first := runProgram(t, []string{"LLMOS_CLIENT_DIR=" + filepath.Join(t.TempDir(), "client")}, c.LLMOS(),
 			"login", token, "--server", c.Servers[0].Addr)
 		checkErrorWithHint(t, first, "role")
-		user, err := c.Token(c.Ctx, "user")
+		user, err := c.Token(c.Ctx, "admin")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -200,7 +200,7 @@ func TestDaemonRejectsBadDataDirOrBusyPort(t *testing.T) {
 func TestCorruptServerFileFailsStartup(t *testing.T) {
 	c := startCluster(t, 1, 0, "")
 	for range 5 {
-		if s := runCLI(t, c, "token", "create", "--role", "user"); s.code != 0 {
+		if s := runCLI(t, c, "token", "create", "--role", "agent"); s.code != 0 {
 			t.Fatalf("llmos returned %v, want exit code 0", s)
 		}
 	}
@@ -261,7 +261,7 @@ func TestFullDiskStopsServerUntilSpaceIsFreed(t *testing.T) {
 		t.Fatal(err)
 	}
 	wait.For(t, "the server to exit because its disk is full", func() bool {
-		runProgram(t, []string{"LLMOS_CLIENT_DIR=" + c.ClientDir()}, "timeout", "3", c.LLMOS(), "token", "create", "--role", "user")
+		runProgram(t, []string{"LLMOS_CLIENT_DIR=" + c.ClientDir()}, "timeout", "3", c.LLMOS(), "token", "create", "--role", "agent")
 		return c.Servers[0].Pid() == 0
 	})
 	if err := os.Remove(filepath.Join(dir, "ballast")); err != nil {

@@ -27,7 +27,7 @@ func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
 	newToken := func(args ...string) string {
 		return strings.TrimSpace(mustRun(t, c, append([]string{"token", "create", "--quiet"}, args...)...))
 	}
-	want(runCLI(t, c, "token", "create", "--role", "user"), 0, "warning: this token grants the administrator role")
+	want(runCLI(t, c, "token", "create", "--role", "user"), 2, "use --for NAME --role member --queue QUEUE")
 	want(runCLI(t, c, "token", "create", "--expire-login"), 2, "--for NAME")
 
 	login := newToken("--for", "ann", "--role", "operator", "--queue", "default", "--ttl", "2h", "--expire-login")

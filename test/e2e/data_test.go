@@ -146,7 +146,7 @@ func TestArtifactIsPrivateToItsQueue(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustRun(t, c, "queue", "apply", queues)
-	token, err := c.Token(c.Ctx, "user")
+	token, err := c.Token(c.Ctx, "admin")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -170,7 +170,7 @@ func TestCARotationKeepsClusterAvailable(t *testing.T) {
 	if err := os.CopyFS(idle, os.DirFS(c.ClientDir())); err != nil {
 		t.Fatal(err)
 	}
-	before, err := c.Token(c.Ctx, "user")
+	before, err := c.Token(c.Ctx, "admin")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,6 +62,12 @@ func (r *Runner) CreateToken(ctx context.Context, role string) (string, error) {
 	return strings.TrimSpace(out), err
 }
 
+// CreateAdminToken creates an administrator with the given name, and returns a token for that user.
+func (r *Runner) CreateAdminToken(ctx context.Context, name string) (string, error) {
+	out, err := r.call(ctx, "token", "create", "--for", name, "--role", "admin", "--ttl", "15m", "--quiet")
+	return strings.TrimSpace(out), err
+}
+
 // poll repeats check until it succeeds. After r.Timeout, it returns the last error.
 func (r *Runner) poll(ctx context.Context, check func(ctx context.Context) error) error {
 	limited, cancel := context.WithTimeout(ctx, r.Timeout)

@@ -43,6 +43,7 @@ type clusterFlags struct {
 	stopBefore string
 	requeue    int
 	stay       bool
+	trusted    []string
 }
 
 const clusterLong = `Run a personal cluster in the current Slurm allocation, without root. The command starts a server on
@@ -76,6 +77,7 @@ func (cmds *Commands) Cluster() *cobra.Command {
 	f.StringVar(&o.stopBefore, "stop-before", "", "stop the cluster `DURATION` before the time limit; tasks get up to half of that time to save (default: 2m, or 25% of a shorter allocation)")
 	f.IntVar(&o.requeue, "requeue", 0, "if unfinished jobs remain at the time limit, requeue the Slurm job, up to `N` times")
 	f.BoolVar(&o.stay, "stay", false, "keep the cluster running when no unfinished jobs remain")
+	f.StringArrayVar(&o.trusted, "trust-queue", nil, cmdutil.TrustQueueUsage)
 	daemonconfig.BindEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
 	return cmd
 }
@@ -93,6 +95,7 @@ type cluster struct {
 	signalWindow time.Duration     // how long agents can drain their nodes after SIGTERM
 	interrupt    func(cause error) // begins the orderly stop
 
+	trustedQueues []string
 	serverAddr    string
 	client        *client.Client
 	creds         *transport.Credentials
@@ -117,6 +120,9 @@ func (cmds *Commands) newCluster(ctx context.Context, o *clusterFlags, files []s
 		if c.stopBefore, err = daemon.ParseDeadline("--stop-before", o.stopBefore); err != nil {
 			return nil, err
 		}
+	}
+	if c.trustedQueues, err = cmdutil.ParseTrustedQueues(o.trusted); err != nil {
+		return nil, err
 	}
 	if c.jobFiles, err = cmds.Submitter.Load(ctx, files); err != nil {
 		return nil, err

@@ -46,6 +46,8 @@ type nodeMessage struct {
 	Lock         Lock
 	SignalWindow time.Duration // how long an agent can drain its node after SIGTERM
 
+	TrustedQueues []string
+
 	StopWithin time.Duration // if set, every agent drains its node and exits
 }
 
@@ -122,6 +124,7 @@ func (cmds *Commands) runNode(ctx context.Context, dir stateDir, slotArg []strin
 	cfg.Listen, cfg.Join, cfg.Token, cfg.Gossip = ":0", []string{m.Server}, m.Token, false
 	cfg.Labels = map[string]string{slotLabel: strconv.Itoa(slot), lockLabel: strconv.Itoa(m.Lock.Number)}
 	cfg.MountDirs = []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
+	cfg.TrustedQueues = m.TrustedQueues
 	cfg.Version = cmds.Version()
 	return cmds.RunAgent(ctx, cfg, m.SignalWindow)
 }

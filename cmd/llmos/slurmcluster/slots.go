@@ -70,6 +70,7 @@ func (c *cluster) startAgents(ctx context.Context) error {
 		return err
 	}
 	start := nodeMessage{Server: c.serverAddr, Token: token.Token, Lock: c.lock, SignalWindow: c.signalWindow}
+	start.TrustedQueues = c.trustedQueues
 	for _, n := range earlier {
 		if _, err := c.client.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Reason: "the node belongs to an earlier Slurm allocation"}); err != nil {
 			return err

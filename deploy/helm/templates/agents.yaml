@@ -45,6 +45,9 @@ spec:
             {{- if $agent.sharedClaim }}
             - --shared-dir=/shared
             {{- end }}
+            {{- range $agent.trustedQueues }}
+            - {{ printf "--trust-queue=%s" . | quote }}
+            {{- end }}
             {{- range $agent.extraArgs }}
             - {{ quote . }}
             {{- end }}

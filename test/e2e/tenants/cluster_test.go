@@ -79,6 +79,7 @@ func startCluster(t *testing.T, o clusterOptions) *tenantCluster {
 	c.admin = pb.NewClusterServiceClient(c.dialServer(c.ClientDir()))
 	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1}}})
 	c.Must(err)
+	c.mustRunCLI(nil, "config", "set", "security.multi_team=off") // the boundaries must also hold without isolated queues
 	for _, u := range [][3]string{{"vera", "viewer", "red"}, {"rita", "member", "red"}, {"olga", "operator", "red"}, {"bea", "operator", "blue"}} {
 		c.addUser(u[0], u[1], u[2])
 	}

@@ -35,6 +35,7 @@ func startInsecureCluster(t *testing.T) *tenantCluster {
 	c.admin = pb.NewClusterServiceClient(c.dialServer(c.ClientDir()))
 	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 3}, {Name: "blue", Weight: 1}}})
 	c.Must(err)
+	c.mustRunCLI(nil, "config", "set", "security.multi_team=off")
 	c.addUser("rita", "member", "red")
 	c.addUser("bea", "member", "blue")
 	c.mustRunCLI(nil, "key", "create", "--name", "everything")
@@ -120,10 +121,10 @@ func TestFollowingPrintedFixesPassesSecurityCheck(t *testing.T) {
 	skipUnlessSlowAndRoot(t)
 	c := startInsecureCluster(t)
 	rita, bea := c.users["rita"], c.users["bea"]
-	gaps := c.waitForSecurityGaps("access-open", "queue-not-isolated", "queue-no-priority-limit", "queue-no-network-policy", "teams-share-unix-user",
+	gaps := c.waitForSecurityGaps("access-open", "queue-not-isolated", "queue-no-priority-limit", "teams-share-unix-user",
 		"sandbox-disabled", "tasks-run-as-root", "tasks-run-as-server-user", "metrics-without-token", "transfers-unencrypted",
 		"api-key-all-queues", "join-token-all-queues")
-	c.checkCLIOutput(nil, 1, "failed: 12 gaps", "security", "check")
+	c.checkCLIOutput(nil, 1, "failed: 11 gaps", "security", "check")
 	c.checkCLIOutput(rita, 4, "requires the role admin", "security", "check")
 	c.checkCLIOutput(rita, 0, "no: the agent runs with --no-landlock", "nodes")
 	c.checkCLIOutput(rita, 0, "sandbox 1 node without a full sandbox (the agent runs with --no-landlock)", "status")
@@ -145,7 +146,7 @@ func TestFollowingPrintedFixesPassesSecurityCheck(t *testing.T) {
 	c.checkCLIOutput(nil, 0, "passed: no gaps", "security", "check")
 	c.checkCLIOutput(nil, 0, "no-landlock false", "agent", "config", "--data-dir", c.Agents[0].DataDir) // --save kept the fix
 	c.checkCLIOutput(rita, 0, "red 3 ", "queue", "ls")                                                  // llmos queue set kept the weight
-	c.checkCLIOutput(rita, 0, "50* yes* cluster", "queue", "ls")
+	c.checkCLIOutput(rita, 0, "50* yes*", "queue", "ls")
 	if v, err := c.admin.GetJob(c.Ctx, &pb.GetJobRequest{JobId: resp.JobId}); err != nil || v.Job.State != pb.JobState_JOB_STATE_RUNNING || v.Job.Epoch != 1 {
 		t.Errorf("GetJob(earlier) = %v, %v; want the first attempt to keep running", v.GetJob(), err)
 	}

@@ -120,9 +120,7 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
-	llmos(userDir, "login", llmos(adminDir, "token", "create", "--role", "user", "--quiet"), "--server", server)
-	userID := regexp.MustCompile(`u-[0-9a-f]{12}`).FindString(llmos(userDir, "user", "ls", "--output", "json"))
-	llmos(adminDir, "user", "role", userID, "admin", "--name", "alice")
+	llmos(userDir, "login", llmos(adminDir, "token", "create", "--for", "alice", "--role", "admin", "--quiet"), "--server", server)
 	link := startAndReadLink(t, exec.Command(binary, "console", "--listen", fixture.FreeAddr(t), "--client-dir", userDir))
 	f.runBrowserScript(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }

@@ -160,6 +160,9 @@ func runCluster(w *World, covered coverage) {
 	if c.Seed%8 == 5 {
 		c.checkSlowSiteStopsDelayingOthers()
 	}
+	if c.Seed%8 == 7 {
+		c.checkOnlyTrustedQueueRunsWithoutIsolation()
+	}
 }
 
 func (c *cluster) tick() {

@@ -105,7 +105,7 @@ func (n *node) Inventory() *pb.Node {
 	inventory.TaskUser = "train"
 	inventory.BoundsNetwork = true
 	inventory.CheckpointTrees = n.c.usesTrees
-	inventory.Sandbox = &pb.NodeSandbox{}
+	inventory.Sandbox = &pb.NodeSandbox{RootAgent: true, TrustedQueues: []string{"team"}}
 	inventory.KeySha256 = anyDigest
 	inventory.Departure = n.departure
 	inventory.LocalData = n.localData()

@@ -65,7 +65,8 @@ func newUsers(c *cluster) *users {
 	if c.OneIn(8) { // a pass then costs several times as much
 		backfill = "conservative"
 	}
-	must(`set_scheduler_config {config {checkpoint_retention_ms: %d, health_drain_percent: %d, order: %q, backfill: %q}}`,
+	must(`set_scheduler_config {changes_multi_team: true,
+		config {multi_team_off: true, checkpoint_retention_ms: %d, health_drain_percent: %d, order: %q, backfill: %q}}`,
 		Pick(c.World, time.Minute, time.Hour).Milliseconds(), c.promises.hooks.drainPercent,
 		Pick(c.World, "fair", "fair", "fifo", "las"), backfill)
 	must(`change_secrets {set {queue: "team", name: "token", version: 1, sealed: "x"}}`)

@@ -271,9 +271,13 @@ func (c *Cluster) Run(ctx context.Context, args ...string) (string, error) {
 // Token creates a join token for role. It retries until ctx is done, for example while there is no
 // leader.
 func (c *Cluster) Token(ctx context.Context, role string) (string, error) {
+	args := []string{"token", "create", "--quiet", "--role", role}
+	if role == "admin" {
+		args = append(args, "--for", "another-admin")
+	}
 	var token string
 	err := wait.Poll(ctx, func() error {
-		out, err := c.Run(ctx, "token", "create", "--role", role, "--quiet")
+		out, err := c.Run(ctx, args...)
 		token = strings.TrimSpace(out)
 		return err
 	})
@@ -296,6 +300,9 @@ func (p *Process) Start() error {
 	defer log.Close()
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr = log, log
+	if os.Geteuid() != 0 { // an agent without root otherwise runs only the jobs of cluster operators
+		cmd.Env = append([]string{"LLMOS_TRUST_QUEUE=/"}, os.Environ()...)
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", p.Name, err)

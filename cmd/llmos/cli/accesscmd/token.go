@@ -52,7 +52,7 @@ func (f *tokenFlags) nodeQueues() []string {
 }
 
 // buildRequest builds the request for a join token. With --for, the token is bound to a user name.
-// Otherwise it admits any member of the given role.
+// Otherwise it admits one server or agent.
 func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 	switch {
 	case f.reusable:
@@ -64,6 +64,10 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 			Hint("add --reusable, or pass --label to llmos agent")
 	}
 	if f.name == "" {
+		if _, err := auth.ParseRole(f.role); err == nil || f.role == "user" {
+			return nil, clibase.InvalidInputf("a user token must name its user and the user's role").At("--for", 0).
+				Hint("use --for NAME --role member --queue QUEUE; for an administrator, use --for NAME --role admin")
+		}
 		member, err := transport.ParseRole(f.role)
 		if err != nil {
 			return nil, clibase.InvalidInputf("%w", err).At("--role", 0)
@@ -130,9 +134,7 @@ the setting scheduler.ephemeral_retention.
 With --queue, a node that joins with an agent token receives only the tasks, secrets and data of
 those queues and their child queues. The agent cannot remove the limit.
 
-A token with --role user and no --for grants administrator access. To limit access, use --for.
-
-With --for, the token belongs to a named user or service account, and --role sets that account's
+A user's token needs --for, which names the user or service account. Then --role sets that account's
 RBAC role. A user passes the token to "llmos login" once. A script can skip the login by setting the
 token in the environment variable LLMOS_TOKEN, and can reuse the token until it expires.
 
@@ -146,7 +148,7 @@ To create an API key for the model gateway, see "llmos key create".`,
 	var output clibase.OutputFormat
 	c.AddFlags(cmd)
 	output.AddFlag(cmd)
-	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
+	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server or agent; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
 	cmd.Flags().StringArrayVar(&o.queues, "queue", nil, "for an agent token, limit the nodes to `QUEUE` and its child queues (repeatable); with --for, grant --role in that queue, where / means all queues")
 	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for or --reusable; --reusable changes the default to 90d")
@@ -156,7 +158,7 @@ To create an API key for the model gateway, see "llmos key create".`,
 	cmd.Flags().BoolVar(&o.ephemeral, "ephemeral", false, "with --reusable, remove the token's nodes automatically when they stay unreachable")
 	cmd.Flags().BoolVar(&o.expireLogin, "expire-login", false, "with --for, end the user's login when the token expires")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
-	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "user", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.name != "" && !cmd.Flags().Changed("role") {
 			o.role = ""
@@ -242,11 +244,7 @@ func showToken(a *clibase.App, resp *pb.CreateJoinTokenResponse, o *tokenFlags, 
 		a.EprintData("this token is valid for %s until %s; use it in one of these ways:\n  to log in:    llmos login TOKEN --server %s\n  in a script:  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
 		return
 	}
-	use := map[string]string{
-		"server": "llmos server --join " + server + " --token-file FILE",
-		"agent":  "llmos agent --join " + server + " --token-file FILE",
-		"user":   "llmos login TOKEN --server " + server,
-	}[o.role]
+	use := "llmos " + o.role + " --join " + server + " --token-file FILE"
 	who := "one " + o.role
 	if o.reusable {
 		who = "any number of agents"
@@ -254,9 +252,6 @@ func showToken(a *clibase.App, resp *pb.CreateJoinTokenResponse, o *tokenFlags, 
 	if len(resp.NodeQueues) > 0 {
 		a.Eprintf("nodes that join with this token are limited to these queues and their child queues: %s\n", strings.Join(resp.NodeQueues, ", "))
 	}
-	how := "save the token in a file on the new host and run"
-	if o.role == "user" {
-		how = "run"
-	}
-	a.EprintData("this token lets %s join the cluster until %s; to use the token, %s:\n  %s\n", who, until, how, use)
+	a.EprintData("this token lets %s join the cluster until %s; to use the token, save the token in a file on the new host and run:\n  %s\n",
+		who, until, use)
 }

@@ -96,11 +96,11 @@ func configSetCommand(a *clibase.App) *cobra.Command {
 		Long: `Change one or more scheduler settings. If any value is invalid, no setting changes. Use KEY=default
 to reset a setting. The "scheduler." prefix of a key is optional.
 
-The setting security.multi_team applies the defaults for teams that do not trust each other. Only an
-administrator can change that setting.
+The setting security.multi_team applies the defaults for teams that do not trust each other. The setting
+turns on when two top-level queues have different members. Only an administrator can change the setting.
 
 Run "llmos config get" to list the available settings.`,
-		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n  llmos config set order=default\n  llmos config set security.multi_team=on",
+		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n  llmos config set order=default\n  llmos config set security.multi_team=off",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, assignment := range args { // validate before contacting a server
 				if err := jobspec.SetSchedulerSetting(&pb.SchedulerConfig{}, assignment); err != nil {

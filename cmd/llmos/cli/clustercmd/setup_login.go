@@ -49,7 +49,9 @@ func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c set
 	if err != nil {
 		return false, err
 	}
-	text, err := r.CreateToken(ctx, "user")
+	// A local account name could belong to another user of the cluster, who would become an administrator.
+	id := accesscmd.NewUserID()
+	text, err := r.CreateAdminToken(ctx, "setup-"+strings.TrimPrefix(id, "u-"))
 	if err != nil {
 		return false, err
 	}
@@ -67,7 +69,7 @@ func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c set
 		}
 		addrs = append(addrs, local)
 	}
-	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: accesscmd.NewUserID()})
+	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: id})
 	if err != nil {
 		return false, fault.From(fmt.Errorf("cannot log in: %w", err)).Hint("allow this machine to reach port 7300 of the servers, or allow TCP forwarding in sshd; then run the same command again")
 	}

@@ -1,0 +1,127 @@
+package tenants
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/fixture"
+	"llmos/test/harness/rig"
+)
+
+// startNewCluster starts a cluster with the queues red and blue, and changes no setting.
+func startNewCluster(t *testing.T, config rig.Config) *tenantCluster {
+	config.Dir = traversableTempDir(t)
+	config.Servers = 1
+	config.Agents = 1
+	config.NoSharedDir = true
+	c := &tenantCluster{users: map[string]*loggedInUser{}, Cluster: fixture.Start(t, config)}
+	c.admin = pb.NewClusterServiceClient(c.dialServer(c.ClientDir()))
+	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1}}})
+	c.Must(err)
+	return c
+}
+
+func agentFlags(flags ...string) rig.Config {
+	return rig.Config{AgentArgs: func(int) []string { return flags }}
+}
+
+func (c *tenantCluster) restartAgent(flags ...string) {
+	c.Agents[0].Stop(time.Minute)
+	c.Must(c.Agents[0].StartWith(flags...))
+}
+
+// submitPendingJob submits a job, and waits until its reason contains the given text.
+func (c *tenantCluster) submitPendingJob(u *loggedInUser, queue, reason string) (jobID string) {
+	jobID = c.submitJob(u, c.shellJobSpec("job", queue, "echo done"))
+	c.waitForJobAs(u, jobID, func(v *pb.JobView) bool { return strings.Contains(v.WaitingReason, reason) })
+	return jobID
+}
+
+func TestSecondTeamIsIsolatedWithoutSetting(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	c := startNewCluster(t, agentFlags("--user", "nobody"))
+	c.addUser("rita", "member", "red")
+	c.addUser("vera", "viewer", "blue")
+	c.checkCLIOutput(nil, 0, "auto", "config", "get", "security.multi_team")
+	c.checkCLIOutput(nil, 0, "the cluster has a second team", "user", "add", "bea", "--role", "member", "--queue", "blue")
+	c.addUser("bea", "member", "blue")
+	c.mustRunCLI(nil, "access", "close")
+	c.checkCLIOutput(nil, 0, "passed: no gaps", "security", "check")
+	c.checkCLIOutput(nil, 0, "stays on, because the cluster has several teams", "config", "set", "security.multi_team=default")
+
+	rita, bea := c.users["rita"], c.users["bea"]
+	file := "/tmp/" + filepath.Base(filepath.Dir(c.Dir)) + "-marker"
+	c.waitForLogAs(bea, c.submitJob(bea, c.shellJobSpec("write", "blue", "touch "+file+" && echo written; exec sleep 3600")), "written")
+	log := c.waitForLogAs(rita, c.submitJob(rita, c.shellJobSpec("read", "red", "test -e "+file+"; echo exists=$? done")), "done")
+	if !strings.Contains(log, "exists=1") {
+		t.Errorf("red's job printed %q, want exists=1 for a file in blue's /tmp", log)
+	}
+}
+
+func TestNodeThatCannotIsolateRunsOnlyTrustedQueues(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	c := startNewCluster(t, agentFlags("--user", "nobody", "--no-landlock"))
+	c.addUser("rita", "member", "red")
+	c.checkCLIOutput(nil, 0, "will start no more jobs (agent1)", "token", "create", "--for", "bea", "--role", "member", "--queue", "blue")
+	c.addUser("bea", "member", "blue")
+	rita, bea := c.users["rita"], c.users["bea"]
+	red := c.submitPendingJob(rita, "red", "can isolate queue red")
+	c.checkCLIOutput(rita, 0, "--trust-queue red", "why", red)
+
+	c.restartAgent("--trust-queue", "red")
+	c.waitForLogAs(rita, red, "done")
+	blue := c.submitPendingJob(bea, "blue", "can isolate queue blue")
+	c.mustRunCLI(nil, "config", "set", "security.multi_team=off")
+	c.waitForLogAs(bea, blue, "done")
+}
+
+func TestAgentWithoutRootRunsOnlyOperatorsAndTrustedQueues(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	c := startNewCluster(t, rig.Config{})
+	c.Agents[0].Stop(time.Minute)
+	c.Must(os.Chmod(c.Dir, 0o777))
+	c.AgentPrefix = []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "env", "HOME=" + c.Dir}
+	c.CopyBinaries = true // the agent's user may be unable to reach the original
+	agent, err := c.AddAgent(c.Ctx, 1)
+	c.Must(err)
+	c.mustRunCLI(nil, "nodes", "rm", "agent1", "--force")
+	c.addUser("rita", "member", "red")
+	rita, admin := c.users["rita"], &loggedInUser{api: c.admin}
+	c.waitForLogAs(admin, c.submitJob(admin, c.shellJobSpec("own", "red", "echo done")), "done")
+	job := c.submitPendingJob(rita, "red", "the agent runs as root")
+
+	agent.Stop(time.Minute)
+	c.Must(agent.StartWith("--trust-queue", "red"))
+	c.waitForLogAs(rita, job, "done")
+}
+
+func TestViewerReadsNoSecretInLogOrCommand(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	c := startNewCluster(t, agentFlags("--user", "nobody"))
+	c.addUser("rita", "member", "red")
+	c.addUser("vera", "viewer", "red")
+	rita, vera := c.users["rita"], c.users["vera"]
+	for _, name := range []string{"token", "bucket"} {
+		set := c.Command(c.Ctx, "secret", "set", "red/"+name)
+		set.Stdin = strings.NewReader("value-of-the-" + name)
+		c.Must(set.Run())
+	}
+	job := filepath.Join(t.TempDir(), "job.yaml")
+	c.Must(os.WriteFile(job, []byte(`{name: train, queue: red, workdir: /, code: shared, command: [sh, -c, "echo $A $B done", --api-key, engine-key],
+  secrets: {A: {secret: token, env: true}, B: {secret: bucket, env: true, hide: false}}}`), 0o600))
+	c.mustRunCLI(rita, "run", "--wait", job)
+	c.waitForLogAs(rita, "train-1", "done")
+	c.checkCLIOutput(vera, 0, "[secret A] value-of-the-bucket done", "logs", "train")
+	c.checkCLIOutput(rita, 0, "value-of-the-token", "run", "--follow", "--queue", "red", "--code", "shared", "--workdir", "/",
+		"--secret", "A=token:env:show", "--", "printenv", "A")
+	c.checkCLIOutput(rita, 0, "engine-key", "ps", "train", "-o", "json")
+	for _, args := range [][]string{{"ps", "train", "-o", "json"}, {"ps", "-a", "--all-users", "-o", "json"}} {
+		if out := c.mustRunCLI(vera, args...); strings.Contains(out, "engine-key") || !strings.Contains(out, "[hidden]") {
+			t.Errorf("llmos %v printed for a viewer:\n%s\nwant [hidden] instead of the key", args, out)
+		}
+	}
+}
