@@ -344,6 +344,7 @@ func (s *Server) serverAddrs() []string {
 func (s *Server) controllerConfig() controller.Config {
 	t := s.cfg.Timing
 	return controller.Config{HeartbeatInterval: t.AgentHeartbeatInterval, UnreachableAfter: t.UnreachableAfter, AttemptKey: s.deriveAttemptKey, ProofKey: s.deriveProofKey(),
+		GatewayCA: s.gatewayCA,
 		LeaderID: s.ServerID(), ServerAddrs: s.serverAddrs, LoadLocation: time.LoadLocation, ClockJumpSince: s.clock.JumpedSince, GPUChargeInterval: t.GPUChargeInterval}
 }
 

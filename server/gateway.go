@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/proto/gatewaytls"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/api"
 	"llmos/server/gateway"
@@ -25,6 +26,7 @@ func (s *Server) openGateway(context.Context) error {
 	cfg := s.cfg.Gateway
 	cfg.ListGateways, cfg.FilesDir = s.gatewayURLs, filepath.Join(s.cfg.DataDir, "files")
 	cfg.ReportTraffic, cfg.Log = s.sendTrafficReport, s.log.With("part", "gateway")
+	cfg.CA = &gateway.ClusterCA{Issue: s.IssueGatewayCertificate, Trusted: s.dir.creds.TrustedCAs}
 	cfg.Relay = func(ctx context.Context, start *pb.ForwardStart) (pb.ClusterService_ConnectReplicaClient, error) {
 		return api.OpenReplicaStream(ctx, s, start)
 	}
@@ -39,6 +41,14 @@ func (s *Server) openGateway(context.Context) error {
 	s.gateway = g
 	return err
 }
+
+// IssueGatewayCertificate signs a gateway's TLS certificate with each trusted CA.
+func (s *Server) IssueGatewayCertificate(_ context.Context, req *pb.IssueGatewayCertificateRequest) (*pb.RenewResponse, error) {
+	return s.dir.keys.IssueGatewayCertificates(req.CsrDer, req.Hosts, s.Now())
+}
+
+// gatewayCA returns the PEM certificates with which clients verify the gateways.
+func (s *Server) gatewayCA() string { return gatewaytls.EncodeCAs(s.dir.creds.TrustedCAs()) }
 
 // startGateway runs the gateway until stopGateway is called. Routes come from this server's local
 // state, so the gateway keeps serving while the cluster has no leader.
@@ -97,10 +107,10 @@ func (s *Server) gatewayURLs(ctx context.Context) ([]string, error) {
 	return status.GetGateways(), err
 }
 
-// GatewayAddr returns the gateway's host:port, or "" if this server runs no gateway.
-func (s *Server) GatewayAddr() string {
+// GatewayURL returns the gateway's base URL, or "" if this server runs no gateway.
+func (s *Server) GatewayURL() string {
 	if s.gateway == nil {
 		return ""
 	}
-	return s.gateway.Addr()
+	return s.gateway.URL()
 }

@@ -31,7 +31,7 @@ func (s *Server) securitySettings() *pb.ServerSecurity {
 		MetricsWithoutToken: s.cfg.MetricsAddr != "" && s.cfg.MetricsToken == "", UnencryptedTransfers: s.cfg.UnencryptedTransfers}
 	if s.gateway != nil {
 		out.GatewayAddr, out.GatewayUrl = s.gateway.Addr(), s.gateway.URL()
-		out.GatewayTls, out.GatewayKeysOptional = s.cfg.Gateway.TLS != nil, s.cfg.Gateway.AllowLocalWithoutKey
+		out.GatewayTls, out.GatewayKeysOptional = s.gateway.RequiresTLS(), len(s.cfg.Gateway.KeylessUIDs) > 0
 	}
 	return out
 }

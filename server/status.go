@@ -42,7 +42,9 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 	s.fillVersionStatus(out)
 	out.LeaderId, out.LeaderAddr, _ = s.Leader()
 	if !local {
-		if s.queryController(func(c *controller.Controller) { out.Gateways = c.GatewayURLs() }) {
+		out.GatewayCa = s.gatewayCA()
+		listGateways := func(c *controller.Controller) { out.Gateways, out.GatewayPublicUrl = c.GatewayURLs(), c.PublicGatewayURL() }
+		if s.queryController(listGateways) {
 			out.Upgrade, out.ClockAheadMs = s.members.upgradeStatus(), s.clock.LocalSkew().Milliseconds()
 		}
 	}

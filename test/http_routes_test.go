@@ -22,6 +22,9 @@ var rpcsWithoutRoute = map[protoreflect.Name]string{
 	"WatchRoutes":    "only gateways call the RPC, and the response holds the engines' keys",
 	"ConnectReplica": "only gateways call the RPC",
 	"ReportTraffic":  "only gateways call the RPC",
+
+	"IssueGatewayCertificate": "only gateways call the RPC",
+
 	"Backup":         "a backup holds the encrypted secrets",
 	"GetRecoveryKey": "the key decrypts the secrets in a backup",
 	"Resume":         "the RPC is a step of disaster recovery, which needs the CLI",

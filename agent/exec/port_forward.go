@@ -2,12 +2,14 @@ package exec
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
 	"strconv"
 	"time"
 
+	"llmos/proto/gatewaytls"
 	"llmos/proto/util/ctxtime"
 )
 
@@ -17,6 +19,9 @@ import (
 // forwardTargetsFile maps each forwarded port to its current targets. The agent replaces the file.
 const forwardTargetsFile = "forwards.json"
 
+// forwardCAsFile maps each port that leads to gateways to their PEM CA certificates.
+const forwardCAsFile = "forward-cas.json"
+
 const (
 	maxForwardedConns  = 10_000           // for each port
 	forwardDialTimeout = 2 * time.Second  // for each target
@@ -25,8 +30,12 @@ const (
 )
 
 // SetForwardTargets sets the addresses to which the task in dir forwards new connections, by port. A
-// connection goes to the first target that accepts it.
-func SetForwardTargets(dir string, targets map[int][]string) error {
+// connection goes to the first target that accepts it. The ports in gatewayCAs lead to gateways, and
+// their connections use TLS.
+func SetForwardTargets(dir string, targets map[int][]string, gatewayCAs map[int]string) error {
+	if err := writeJSON(dir, forwardCAsFile, gatewayCAs, syncNone); err != nil {
+		return err
+	}
 	return writeJSON(dir, forwardTargetsFile, targets, syncNone)
 }
 
@@ -61,7 +70,7 @@ func forwardPort(ctx context.Context, l net.Listener, dir string, port int) {
 			if target := dialForwardTarget(ctx, client, dir, port); target != nil {
 				defer target.Close()
 				defer context.AfterFunc(ctx, func() { _, _ = client.Close(), target.Close() })()
-				splice(client.(*net.TCPConn), target.(*net.TCPConn))
+				splice(client, target)
 			}
 		}()
 	}
@@ -71,12 +80,15 @@ func forwardPort(ctx context.Context, l net.Listener, dir string, port int) {
 func dialForwardTarget(ctx context.Context, client net.Conn, dir string, port int) net.Conn {
 	ctx, cancel := context.WithTimeout(ctx, forwardWaitTimeout)
 	defer cancel()
-	dialer := net.Dialer{Timeout: forwardDialTimeout}
 	for {
 		var targets map[int][]string
 		_, _ = readJSON(dir, forwardTargetsFile, &targets) // without the file, there is no target yet
+		var gatewayCAs map[int]string
+		if _, err := readJSON(dir, forwardCAsFile, &gatewayCAs); err != nil {
+			targets = nil // never fall back to an unencrypted connection
+		}
 		for _, addr := range targets[port] {
-			target, err := dialer.DialContext(ctx, "tcp", addr)
+			target, err := dialTarget(ctx, addr, gatewayCAs[port])
 			if err != nil {
 				continue
 			}
@@ -91,6 +103,24 @@ func dialForwardTarget(ctx context.Context, client net.Conn, dir string, port in
 	}
 }
 
+// dialTarget connects to addr, with TLS if gatewayCA is set.
+func dialTarget(ctx context.Context, addr, gatewayCA string) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: forwardDialTimeout}
+	if gatewayCA == "" {
+		return dialer.DialContext(ctx, "tcp", addr)
+	}
+	tlsDialer := tls.Dialer{NetDialer: dialer, Config: gatewaytls.ClientConfig(gatewayCA)}
+	return tlsDialer.DialContext(ctx, "tcp", addr)
+}
+
+// tcpConn returns c, or the TCP connection under c if c uses TLS.
+func tcpConn(c net.Conn) *net.TCPConn {
+	if encrypted, ok := c.(*tls.Conn); ok {
+		c = encrypted.NetConn()
+	}
+	return c.(*net.TCPConn)
+}
+
 func remoteIP(c net.Conn) net.IP { return c.RemoteAddr().(*net.TCPAddr).IP }
 
 func isLocalClient(c net.Conn) bool {
@@ -99,13 +129,13 @@ func isLocalClient(c net.Conn) bool {
 
 // splice copies data in both directions until both have ended. A failure resets both connections, so
 // that a truncated response does not appear complete.
-func splice(a, b *net.TCPConn) {
-	copyData := func(to, from *net.TCPConn) {
+func splice(a, b net.Conn) {
+	copyData := func(to, from net.Conn) {
 		if _, err := io.Copy(to, from); err == nil {
-			_ = to.CloseWrite()
+			_ = to.(interface{ CloseWrite() error }).CloseWrite()
 			return
 		}
-		for _, c := range []*net.TCPConn{to, from} {
+		for _, c := range []*net.TCPConn{tcpConn(to), tcpConn(from)} {
 			_, _ = c.SetLinger(0), c.Close()
 		}
 	}

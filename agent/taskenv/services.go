@@ -42,9 +42,9 @@ func (s Site) UpdateForwards(a *pb.Assignment) error {
 	if len(forwards) == 0 {
 		return nil
 	}
-	targets := map[int][]string{}
+	targets, gatewayCAs := map[int][]string{}, map[int]string{}
 	for _, f := range forwards {
-		targets[int(f.Port)] = f.Targets
+		targets[int(f.Port)], gatewayCAs[int(f.Port)] = f.Targets, f.GatewayCa
 	}
-	return exec.SetForwardTargets(s.TaskDir(a.GetTask().GetId()), targets)
+	return exec.SetForwardTargets(s.TaskDir(a.GetTask().GetId()), targets, gatewayCAs)
 }

@@ -13,7 +13,8 @@ services:
     hostname: server
     # The server creates a cluster only while its volume has no identity.
     entrypoint: [bash, -c, 'test -e /var/lib/llmos/server/identity.json || set -- "$$@" --bootstrap; exec llmos server "$$@"', llmos]
-    command: [--data-dir=/var/lib/llmos/server, --advertise=server]
+    # Docker forwards the host's loopback port from a bridge address. Remove --gateway-plain-http before you publish port 7380 to other hosts.
+    command: [--data-dir=/var/lib/llmos/server, --advertise=server, --gateway-plain-http]
     environment: {LLMOS_CLIENT_DIR: /var/lib/llmos/client}
     ports: ["127.0.0.1:7300:7300", "127.0.0.1:7380:7380"]
     volumes: ["server:/var/lib/llmos"]

@@ -68,7 +68,8 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 	s.log.Info("API key created", "key", key.Id, "name", key.Name, "queue", key.Queue, "user", key.User)
 	resp := &pb.CreateAccessKeyResponse{Key: shown, Record: redactKeyHash(key)}
 	if caller.ActsForJob() {
-		resp.Gateways = s.b.ClusterStatus(ctx, false).GetGateways()
+		status := s.b.ClusterStatus(ctx, false)
+		resp.Gateways, resp.GatewayCa = status.GetGateways(), status.GetGatewayCa()
 	}
 	return resp, nil
 }

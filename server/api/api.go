@@ -80,6 +80,8 @@ type Backend interface {
 	Now() time.Time
 	// IssueCertificate signs csr with the cluster's CA and returns a certificate for id.
 	IssueCertificate(csr []byte, id transport.Identity, hosts []string) (*pb.RenewResponse, error)
+	// IssueGatewayCertificate signs a gateway's TLS certificate with each trusted CA.
+	IssueGatewayCertificate(context.Context, *pb.IssueGatewayCertificateRequest) (*pb.RenewResponse, error)
 	// NewJoinToken creates a join token. It returns the string that is shown once to the user and
 	// the record to replicate.
 	NewJoinToken(role pb.MemberRole, ttl time.Duration) (shown string, record *pb.JoinToken, err error)

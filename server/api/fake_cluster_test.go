@@ -378,6 +378,10 @@ func (b *fakeBackend) NewJoinResponse(role pb.MemberRole) *pb.JoinResponse {
 	return m
 }
 
+func (b *fakeBackend) IssueGatewayCertificate(context.Context, *pb.IssueGatewayCertificateRequest) (*pb.RenewResponse, error) {
+	return &pb.RenewResponse{}, nil
+}
+
 func (b *fakeBackend) IssueCertificate(csr []byte, id transport.Identity, hosts []string) (*pb.RenewResponse, error) {
 	der, err := b.r.ca.IssueCertificate(csr, id, hosts, time.Hour, time.Now())
 	return &pb.RenewResponse{CertificateDer: der}, err

@@ -48,6 +48,9 @@ var requiredRights = map[string][2]string{
 	"DrainNode":   {"operator", "root"}, "RepairNode": {"operator", "root"}, "TestNode": {"operator", "root"}, "DivideGPU": {"operator", "root"}, "RemoveNode": {"operator", "root"},
 	"CreateJoinToken": {"operator", "queue"},
 	"WatchRoutes":     {"gateway", "root"}, "ReportTraffic": {"gateway", "root"}, "ConnectReplica": {"gateway", "root"},
+
+	"IssueGatewayCertificate": {"gateway", "root"},
+
 	"GetAccess": {"admin", "root"}, "SetAccess": {"admin", "root"}, "RevokeAccess": {"admin", "root"}, "CloseAccess": {"admin", "root"},
 	"FinishUpgrade": {"admin", "root"}, "HoldUpgrade": {"admin", "root"}, "RemoveServer": {"admin", "root"},
 	"Backup": {"admin", "root"}, "GetRecoveryKey": {"admin", "root"}, "Resume": {"admin", "root"},

@@ -58,6 +58,9 @@ type Config struct {
 	// assumed.
 	ClockJumpSince func(sinceMS int64) int64
 
+	// GatewayCA returns the PEM certificates with which tasks verify the gateways; may be nil.
+	GatewayCA func() string
+
 	// LoadLocation returns the time zone with the given IANA name. If LoadLocation is nil, cron
 	// schedules use UTC.
 	LoadLocation func(name string) (*time.Location, error)

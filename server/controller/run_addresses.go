@@ -23,28 +23,26 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 	first := c.st.Task(state.TaskID(t.JobId, t.Epoch, 0))
 	access := &pb.ServiceAccess{}
 	access.Key, _ = c.serviceKey(j.Id)
-	forward := func(name string, targets ...string) (addr string) {
+	forward := func(name, gatewayCA string, targets ...string) (addr string) {
 		port := namedPort(c.st, first, j.Spec.Roles[0], name)
 		if port == 0 {
 			return ""
 		}
 		if t.Rank == 0 {
-			access.Forwards = append(access.Forwards, &pb.PortForward{Port: port, Targets: slices.DeleteFunc(targets, func(to string) bool { return to == "" })})
+			targets = slices.DeleteFunc(targets, func(to string) bool { return to == "" })
+			access.Forwards = append(access.Forwards, &pb.PortForward{Port: port, Targets: targets, GatewayCa: gatewayCA})
 		}
 		return rankaddr.Join(taskHost(c.st, first), port)
 	}
-	// The certificate of a gateway is not valid for a forwarded address.
-	plain, encrypted := splitGateways(c.GatewayURLs())
-	if access.GatewayUrl = "http://" + forward(subjobs.GatewayPort, plain...); len(plain) == 0 && encrypted != "" {
-		access.GatewayUrl = encrypted
-	}
+	// The shim encrypts the connections to the gateways, so the tasks need no CA file.
+	access.GatewayUrl = "http://" + forward(subjobs.GatewayPort, c.gatewayCA(), gatewayAddrs(c.GatewayURLs())...)
 	// Other queues on the host could reach the replicas of an isolated queue through a forwarded port.
 	isolated := state.RulesForQueue(c.st, state.JobQueue(j.Spec)).Isolated != ""
 	for i, service := range services {
 		addrs := &pb.ServiceAddresses{Name: service.Serving.Owner.Name, JobId: service.Id}
 		for slot, id := range service.Serving.Owner.Slots {
 			if !isolated && slices.Contains(j.Spec.Roles[0].Ports, subjobs.ReplicaPort(i, slot)) {
-				addrs.Replicas = append(addrs.Replicas, forward(subjobs.ReplicaPort(i, slot), routes.StartedReplicaAddr(c.st, id)))
+				addrs.Replicas = append(addrs.Replicas, forward(subjobs.ReplicaPort(i, slot), "", routes.StartedReplicaAddr(c.st, id)))
 			}
 		}
 		access.Services = append(access.Services, addrs)
@@ -52,25 +50,27 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 	return access
 }
 
-// splitGateways returns the addresses of the gateways that use plain HTTP, and the URL of one gateway
-// that uses TLS.
-func splitGateways(urls []string) (plain []string, encrypted string) {
+// gatewayAddrs returns the HOST:PORT of each URL.
+func gatewayAddrs(urls []string) (addrs []string) {
 	for _, text := range urls {
-		switch u, err := url.Parse(text); {
-		case err != nil:
-		case u.Scheme == "http":
-			plain = append(plain, u.Host)
-		case encrypted == "":
-			encrypted = text
+		if u, err := url.Parse(text); err == nil {
+			addrs = append(addrs, u.Host)
 		}
 	}
-	return plain, encrypted
+	return addrs
 }
 
-// resendGateways updates the forwarded ports of all runs if the list of gateways has changed.
+func (c *Controller) gatewayCA() string {
+	if c.cfg.GatewayCA == nil {
+		return ""
+	}
+	return c.cfg.GatewayCA()
+}
+
+// resendGateways updates the forwarded ports of all runs if the gateways or their CAs have changed.
 func (c *Controller) resendGateways() {
-	if urls := c.GatewayURLs(); !slices.Equal(urls, c.services.gatewayURLs) {
-		c.services.gatewayURLs = urls
+	if urls, ca := c.GatewayURLs(), c.gatewayCA(); !slices.Equal(urls, c.services.gatewayURLs) || ca != c.services.gatewayCA {
+		c.services.gatewayURLs, c.services.gatewayCA = urls, ca
 		for id := range c.services.byID { // unordered: dirty sessions are sorted later
 			c.notifyRunOwner(id)
 		}

@@ -23,6 +23,7 @@ type serviceLoop struct {
 	inflight   []string                 // for each command of the in-flight proposal, the ID of its service
 
 	gatewayURLs []string // as of the last call of resendGateways
+	gatewayCA   string   // as of the last call of resendGateways
 }
 
 // serviceEntry is the leader's in-memory state for one service.
@@ -201,6 +202,7 @@ func (c *Controller) serviceSnapshot(job *pb.Job) *serving.ServiceSnapshot {
 func (c *Controller) ReportTraffic(r *pb.ReportTrafficRequest) *pb.ReportTrafficResponse {
 	v := &c.services
 	known := &pb.ReportTrafficRequest{GatewayId: r.GatewayId, Index: r.Index, Charges: r.Charges, Spent: r.Spent, Leaves: r.Leaves, Seq: r.Seq, Url: r.Url, Deaths: r.Deaths}
+	known.PublicUrl = r.PublicUrl
 	for _, s := range r.Services {
 		if v.byID[s.JobId] != nil {
 			known.Services = append(known.Services, s)
@@ -221,6 +223,9 @@ func (c *Controller) ReportTraffic(r *pb.ReportTrafficRequest) *pb.ReportTraffic
 	}
 	return resp
 }
+
+// PublicGatewayURL returns the base URL of a gateway that has an administrator's certificate, or "".
+func (c *Controller) PublicGatewayURL() string { return c.services.traffic.PublicGatewayURL(c.now) }
 
 // GatewayURLs returns the base URLs of the gateways that have reported recently.
 func (c *Controller) GatewayURLs() []string { return c.services.traffic.GatewayURLs(c.now) }

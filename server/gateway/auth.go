@@ -107,7 +107,7 @@ func (g *Gateway) authenticate(t *routingTable, c *clientConn) (caller, error) {
 		c.authCache = cachedAuth{routesIndex: t.index, headerValue: append(c.authCache.headerValue[:0], f.Value...), caller: caller{key: k, keyHeader: f.Kind}}
 		return c.authCache.caller, nil
 	}
-	if g.cfg.AllowLocalWithoutKey && c.isLoopback && c.isLocalRequest() {
+	if c.needsNoKey() {
 		return caller{}, nil
 	}
 	return caller{}, invalidAPIKeyError("an API key is required; to create a key, run: llmos key create")
@@ -147,6 +147,18 @@ func invalidAPIKeyError(format string, args ...any) *openai.Error {
 	e := notFoundError("invalid_api_key", format, args...)
 	e.Status = 401
 	return e
+}
+
+// needsNoKey reports whether the current request comes from a program of a user in Config.KeylessUIDs.
+func (c *clientConn) needsNoKey() bool {
+	if len(c.g.cfg.KeylessUIDs) == 0 || !c.isLoopback || c.isForwarded || !c.isLocalRequest() {
+		return false
+	}
+	if !c.isKeylessUser {
+		uid, err := socketOwner(c.socket.RemoteAddr().(*net.TCPAddr), c.socket.LocalAddr().(*net.TCPAddr))
+		c.isKeylessUser = err == nil && slices.Contains(c.g.cfg.KeylessUIDs, uid)
+	}
+	return c.isKeylessUser
 }
 
 // isLocalRequest reports whether the Host header and any Origin header name the loopback interface.

@@ -32,11 +32,15 @@ var expiredDeadline = time.Unix(1, 0)
 // clientConn is a connection from a client. One goroutine serves the requests sequentially. While a
 // slow response is pending, a second goroutine watches for a client disconnect.
 type clientConn struct {
-	g            *Gateway
-	nc           net.Conn
-	remoteHost   string  // client's IP address
-	isLoopback   bool    // the client is on this machine
-	preauthKeyID *string // API key ID for all requests; if nil, each request carries a key
+	g             *Gateway
+	socket        net.Conn // never changes, so other goroutines may interrupt the connection through it
+	nc            net.Conn // socket, or the TLS connection on top of socket
+	remoteHost    string   // client's IP address
+	isLoopback    bool     // the client is on this machine
+	isTLS         bool
+	isForwarded   bool    // the client is a part of llmos that passes on the requests of others
+	isKeylessUser bool    // the client's UID was found in Config.KeylessUIDs
+	preauthKeyID  *string // API key ID for all requests; if nil, each request carries a key
 
 	// buf[r:w] holds received bytes that have not been consumed. The bytes before r belong to the
 	// current request.
@@ -61,6 +65,7 @@ type clientConn struct {
 
 func newClientConn(g *Gateway, nc net.Conn) *clientConn {
 	c := &clientConn{g: g, nc: newRawConn(nc), buf: make([]byte, initialReadBufferSize)}
+	c.socket = c.nc
 	if addr, ok := nc.RemoteAddr().(*net.TCPAddr); ok {
 		c.remoteHost, c.isLoopback = addr.IP.String(), addr.IP.IsLoopback()
 	}
@@ -71,7 +76,10 @@ func newClientConn(g *Gateway, nc net.Conn) *clientConn {
 
 // serve handles requests until the client or the gateway closes the connection.
 func (c *clientConn) serve() {
-	defer c.nc.Close()
+	defer func() { _ = c.nc.Close() }()
+	if c.g.tlsConfig != nil && c.preauthKeyID == nil && c.negotiateTLS() != nil {
+		return
+	}
 	for {
 		if err := c.readRequestHead(); err != nil {
 			c.rejectMalformedRequest(err)
@@ -165,7 +173,7 @@ func (c *clientConn) enterIdle() error {
 // connection.
 func (c *clientConn) interruptIfIdle() {
 	if c.idle.Load() {
-		_ = c.nc.SetReadDeadline(expiredDeadline)
+		_ = c.socket.SetReadDeadline(expiredDeadline)
 	}
 }
 

@@ -51,7 +51,7 @@ func TestCORSPreflightNeedsNoAPIKey(t *testing.T) {
 	response, record := routes.NewAccessKey(make([]byte, routes.KeyIDBytes+routes.KeySecretBytes))
 	record.Queue = "default"
 	for allowed, origins := range map[string][]string{"*": nil, page: {page}, "": {"https://other.example.org"}} {
-		r := startTestGateway(t, func(c *Config) { c.AllowLocalWithoutKey, c.AllowedOrigins = false, origins })
+		r := startTestGateway(t, func(c *Config) { c.KeylessUIDs, c.AllowedOrigins = nil, origins })
 		r.routes.Keys = []*pb.AccessKey{record}
 		r.addService("m", &pb.ServiceSpec{}, startHTTPEngine(t, func(w http.ResponseWriter, req *http.Request) {
 			if req.URL.Path == "/own" { // On this path, the service sets its own CORS headers.

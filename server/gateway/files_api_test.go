@@ -27,7 +27,7 @@ import (
 func startBatchGateway(t *testing.T, dir string, peers ...*testGateway) (r *testGateway, ann, bob string) {
 	t.Helper()
 	r = startTestGateway(t, func(c *Config) {
-		c.AllowLocalWithoutKey, c.FilesDir = false, dir
+		c.KeylessUIDs, c.FilesDir = nil, dir
 		c.ListGateways = func(context.Context) ([]string, error) {
 			urls := []string{"http://127.0.0.1:1"} // This address stands for a peer gateway that is down.
 			for _, d := range peers {

@@ -45,10 +45,16 @@ type Config struct {
 	// interfaces. The gateway reports the resulting URL to the leader for display to users. If Host
 	// is empty, such a gateway advertises no URL.
 	Host string
-	// TLS is the server TLS configuration, or nil for plain HTTP. Only HTTP/1.1 is supported.
+	// CA issues the gateway's TLS certificate. If CA and TLS are nil, the gateway serves only plain HTTP.
+	CA *ClusterCA
+	// Names lists up to MaxNames additional DNS names and IP addresses for the certificate from CA.
+	Names []string
+	// TLS, from LoadTLSConfig, replaces the certificate from CA for clients other than llmos itself.
 	TLS *tls.Config
-	// AllowLocalWithoutKey lets programs on this machine use every service without an API key.
-	AllowLocalWithoutKey bool
+	// AllowPlainHTTP lets other hosts use plain HTTP. Loopback connections always may.
+	AllowPlainHTTP bool
+	// KeylessUIDs lists the Unix users whose programs on this machine need no API key.
+	KeylessUIDs []uint32
 	// AllowedOrigins lists the origins that CORS allows; see parseCORSPolicy for the syntax. An
 	// empty list allows all origins. Pages still need an API key.
 	AllowedOrigins []string
@@ -79,6 +85,8 @@ type Config struct {
 type Gateway struct {
 	cfg             Config
 	listener        net.Listener
+	tlsConfig       *tls.Config         // nil if the gateway has no certificate
+	clusterCert     *clusterCertificate // nil without Config.CA
 	seed            uint64
 	bodyMemory      *memoryBudget
 	storedResponses storedResponseIndex
@@ -122,11 +130,6 @@ func Listen(cfg Config) (*Gateway, error) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the gateway cannot listen on %s: %w", cfg.Listen, err).At("gateway", 0).
 			Hint("choose an unused address on this host, such as 127.0.0.1:7380")
 	}
-	if cfg.TLS != nil {
-		conf := cfg.TLS.Clone()
-		conf.NextProtos = []string{"http/1.1"}
-		l = tls.NewListener(l, conf)
-	}
 	cfg.DrainTimeout, cfg.MaxBodyMemory = positiveOrDefault(cfg.DrainTimeout, defaultDrainTimeout), positiveOrDefault(cfg.MaxBodyMemory, defaultBodyMemory)
 	cfg.MaxClients = positiveOrDefault(cfg.MaxClients, maxClientsForFDLimit(defaultMaxClients))
 	var random [16]byte
@@ -136,7 +139,12 @@ func Listen(cfg Config) (*Gateway, error) {
 	g.reporter = trafficReporter{g: g, gatewayID: "g-" + hex.EncodeToString(random[8:]), trigger: make(chan struct{}, 1), adapterTrigger: make(chan struct{}, 1), charges: map[tokenChargeKey]*pb.TokenCharge{}}
 	g.table.Store(newRoutingTable(0))
 	g.background, g.stopBackground = context.WithCancel(context.Background())
-	g.batchServer = batch.NewServer(batch.ServerConfig{Dir: cfg.FilesDir, ListGateways: cfg.ListGateways, SelfURL: g.URL, PeerTLS: peerTLSConfig(cfg.TLS), Dial: g.dialInProcess, DrainTimeout: cfg.DrainTimeout, Log: cfg.Log})
+	if cfg.CA != nil {
+		g.clusterCert = &clusterCertificate{ca: cfg.CA, hosts: g.certificateHosts(), log: cfg.Log, ready: make(chan struct{})}
+	}
+	g.tlsConfig = g.serverTLSConfig()
+	g.batchServer = batch.NewServer(batch.ServerConfig{Dir: cfg.FilesDir, ListGateways: cfg.ListGateways, SelfURL: g.URL,
+		DialPeerTLS: g.dialPeer, Dial: g.dialInProcess, DrainTimeout: cfg.DrainTimeout, Log: cfg.Log})
 	return g, nil
 }
 
@@ -146,16 +154,23 @@ func (g *Gateway) Addr() string { return g.listener.Addr().String() }
 // URL returns the base URL for clients, or "" if the gateway listens on all interfaces and
 // Config.Host is empty.
 func (g *Gateway) URL() string {
-	host, port, err := net.SplitHostPort(g.Addr())
-	if ip := net.ParseIP(host); err != nil || ip.IsUnspecified() {
-		if host = g.cfg.Host; host == "" {
-			return ""
-		}
+	host := g.host()
+	if host == "" {
+		return ""
 	}
-	if g.cfg.TLS != nil {
+	_, port, _ := net.SplitHostPort(g.Addr())
+	if g.cfg.TLS != nil || g.RequiresTLS() && !isLoopbackHost(host) {
 		return "https://" + net.JoinHostPort(host, port)
 	}
 	return "http://" + net.JoinHostPort(host, port)
+}
+
+// host returns the name or address at which clients reach the gateway, or "" if that is unknown.
+func (g *Gateway) host() string {
+	if ip := g.listener.Addr().(*net.TCPAddr).IP; !ip.IsUnspecified() {
+		return ip.String()
+	}
+	return g.cfg.Host
 }
 
 // Ready returns a channel that is closed after the first call to SetRoutes.
@@ -167,6 +182,9 @@ func (g *Gateway) markReady() { g.readyOnce.Do(func() { close(g.ready) }) }
 // Config.DrainTimeout for requests in flight, and sends a final report to the leader.
 func (g *Gateway) Run(ctx context.Context) error {
 	var work sync.WaitGroup
+	if g.clusterCert != nil {
+		work.Go(func() { g.clusterCert.run(g.background) })
+	}
 	work.Go(func() { g.reporter.run(g.background) })
 	work.Go(func() { g.pollEngineMetrics(g.background) })
 	work.Go(func() { g.pollModelLists(g.background) })
@@ -244,7 +262,7 @@ func (g *Gateway) evictIdleConn() bool {
 	scanned := 0
 	for c := range g.conns { // unordered: any idle connection will do
 		if c.idle.CompareAndSwap(true, false) {
-			return c.nc.SetReadDeadline(expiredDeadline) == nil
+			return c.socket.SetReadDeadline(expiredDeadline) == nil
 		}
 		if scanned++; scanned == maxIdleScan {
 			break
@@ -271,7 +289,7 @@ func (g *Gateway) drainConns() {
 		}
 	}
 	each((*clientConn).interruptIfIdle)
-	cut := time.AfterFunc(g.cfg.DrainTimeout, func() { each(func(c *clientConn) { _ = c.nc.Close() }) })
+	cut := time.AfterFunc(g.cfg.DrainTimeout, func() { each(func(c *clientConn) { _ = c.socket.Close() }) })
 	defer cut.Stop()
 	g.serving.Wait()
 }

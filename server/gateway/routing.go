@@ -34,7 +34,10 @@ const (
 // returned *openai.Error to the client.
 func (ex *exchange) routeRequest() error {
 	path, _, _ := bytes.Cut(ex.c.req.Target, []byte("?"))
-	if isPreflight(&ex.c.req) && !(ex.g.cfg.AllowLocalWithoutKey && ex.c.isLoopback && ex.c.isLocalRequest() && bytes.HasPrefix(path, []byte(servicePathPrefix))) {
+	if err := ex.c.checkEncrypted(); err != nil && string(path) != healthPath { // a health check needs no key
+		return err
+	}
+	if isPreflight(&ex.c.req) && !(bytes.HasPrefix(path, []byte(servicePathPrefix)) && ex.c.needsNoKey()) {
 		return ex.servePreflight() // a preflight has no API key, so only keyless local ones reach the service
 	}
 	p := string(path)

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -39,7 +40,8 @@ type testGateway struct {
 func startTestGateway(t *testing.T, change ...func(*Config)) *testGateway {
 	t.Helper()
 	r := &testGateway{t: t, routes: &pb.ServiceRoutes{}, reported: make(chan struct{}, 1000)}
-	cfg := Config{Listen: "127.0.0.1:0", AllowLocalWithoutKey: true, DrainTimeout: longTimeout, ReportTraffic: r.recordTrafficReport, Log: slog.New(slog.DiscardHandler)}
+	cfg := Config{Listen: "127.0.0.1:0", KeylessUIDs: ownUID,
+		DrainTimeout: longTimeout, ReportTraffic: r.recordTrafficReport, Log: slog.New(slog.DiscardHandler)}
 	for _, c := range change {
 		c(&cfg)
 	}
@@ -183,3 +185,6 @@ func (r *testGateway) postChatCompletion(model, more string) (_ *http.Response, 
 	}
 	return resp, string(body)
 }
+
+// ownUID exempts the test process from API keys.
+var ownUID = []uint32{uint32(os.Geteuid())}

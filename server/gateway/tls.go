@@ -2,10 +2,10 @@ package gateway
 
 import (
 	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"log/slog"
+	"net"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,8 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// This file loads the TLS certificate of a gateway or the web console, and verifies peer gateways
-// against that certificate.
+// This file loads the TLS certificate that an administrator supplies for a gateway or the web console.
 
 // certReloadInterval is how often the certificate file is checked for changes.
 const certReloadInterval = time.Minute
@@ -37,54 +36,23 @@ func LoadTLSConfig(name, certFile, keyFile string, log *slog.Logger) (*tls.Confi
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: c.getCertificate}, nil
 }
 
-// peerTLSConfig returns the client TLS configuration for connecting to other gateways, or nil if
-// ownConfig is nil. All gateways share one DNS name but are dialed by address. A peer is therefore
-// verified against the name in this gateway's certificate.
-func peerTLSConfig(ownConfig *tls.Config) *tls.Config {
-	if ownConfig == nil {
-		return nil
+// PublicURL returns the base URL with the first usable name in the certificate of Config.TLS, or ""
+// if the gateway has no such certificate.
+func (g *Gateway) PublicURL() string {
+	if g.cfg.TLS == nil {
+		return ""
 	}
-	verify := func(peer tls.ConnectionState) error {
-		ownCert := &tls.Certificate{}
-		if len(ownConfig.Certificates) > 0 {
-			ownCert = &ownConfig.Certificates[0]
-		} else if ownConfig.GetCertificate != nil {
-			var err error
-			if ownCert, err = ownConfig.GetCertificate(&tls.ClientHelloInfo{}); err != nil {
-				return err
-			}
-		}
-		return verifyPeerChain(ownCert, peer.PeerCertificates)
+	cert, err := g.cfg.TLS.GetCertificate(&tls.ClientHelloInfo{})
+	if err != nil || cert.Leaf == nil || cert.Leaf.VerifyHostname(g.host()) == nil {
+		return g.URL()
 	}
-	return &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, VerifyConnection: verify} // verify replaces the default verification
-}
-
-// verifyPeerChain checks that chain is valid for the first DNS name of ownCert. The certificates in
-// ownCert are trusted in addition to the system roots, because ownCert may be self-signed.
-func verifyPeerChain(ownCert *tls.Certificate, chain []*x509.Certificate) error {
-	roots, err := x509.SystemCertPool()
-	if err != nil {
-		roots = x509.NewCertPool()
-	}
-	name := ""
-	for i, der := range ownCert.Certificate {
-		c, err := x509.ParseCertificate(der)
-		if err != nil {
-			return err
-		}
-		if roots.AddCert(c); i == 0 && len(c.DNSNames) > 0 {
-			name = c.DNSNames[0]
+	_, port, _ := net.SplitHostPort(g.Addr())
+	for _, name := range cert.Leaf.DNSNames {
+		if !strings.HasPrefix(name, "*") {
+			return "https://" + net.JoinHostPort(name, port)
 		}
 	}
-	if name == "" || len(chain) == 0 {
-		return errors.New("cannot verify another gateway, because this gateway's TLS certificate has no DNS name or the other gateway sent no certificate")
-	}
-	intermediates := x509.NewCertPool()
-	for _, c := range chain[1:] {
-		intermediates.AddCert(c)
-	}
-	_, err = chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, DNSName: name})
-	return err
+	return g.URL()
 }
 
 type certReloader struct {

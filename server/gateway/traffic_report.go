@@ -113,6 +113,7 @@ func (r *trafficReporter) sendReport(ctx context.Context, final bool) {
 		r.g.refreshTrafficReports(r.unacked.Services)
 	}
 	r.unacked.Index, r.unacked.Leaves, r.unacked.Url = index, final, r.g.URL()
+	r.unacked.PublicUrl = r.g.PublicURL()
 	r.unacked.AdapterChanges = r.g.table.Load().adapterChanges(time.Now())
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

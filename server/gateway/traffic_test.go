@@ -45,7 +45,7 @@ func (r *testGateway) sendRequest(method, path, body string, fields ...string) (
 }
 
 func TestAPIKeyGrantsAccessOnlyToServicesInOwnQueue(t *testing.T) {
-	r := startTestGateway(t, func(c *Config) { c.AllowLocalWithoutKey = false })
+	r := startTestGateway(t, func(c *Config) { c.KeylessUIDs = nil })
 	random := make([]byte, routes.KeyIDBytes+routes.KeySecretBytes)
 	response, record := routes.NewAccessKey(random)
 	record.Queue, record.User = "vision", "ada"
@@ -94,7 +94,7 @@ func TestAPIKeyGrantsAccessOnlyToServicesInOwnQueue(t *testing.T) {
 // TestRequestWaitsForNewAPIKeyAndServiceToPropagate covers a client that uses a new API key or
 // service before the gateway has received the updated routes.
 func TestRequestWaitsForNewAPIKeyAndServiceToPropagate(t *testing.T) {
-	r := startTestGateway(t, func(c *Config) { c.AllowLocalWithoutKey = false })
+	r := startTestGateway(t, func(c *Config) { c.KeylessUIDs = nil })
 	response, record := routes.NewAccessKey(make([]byte, routes.KeyIDBytes+routes.KeySecretBytes))
 	record.Queue = "default"
 	addr := startHTTPEngine(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") })
@@ -306,7 +306,8 @@ func TestShutdownDrainsStreamsAndNotifiesLeader(t *testing.T) {
 	var mu sync.Mutex
 	left := false
 	ready, finish := make(chan struct{}), make(chan struct{})
-	g, err := Listen(Config{Listen: "127.0.0.1:0", AllowLocalWithoutKey: true, DrainTimeout: longTimeout, Log: startTestGateway(t).cfg.Log,
+	g, err := Listen(Config{Listen: "127.0.0.1:0", KeylessUIDs: ownUID,
+		DrainTimeout: longTimeout, Log: startTestGateway(t).cfg.Log,
 		ReportTraffic: func(_ context.Context, req *pb.ReportTrafficRequest) (*pb.ReportTrafficResponse, error) {
 			mu.Lock()
 			defer mu.Unlock()

@@ -117,7 +117,7 @@ func (ex *exchange) appendForwardedHeaders(b []byte, dropped http1.KindSet) []by
 		}
 	}
 	proto := "http"
-	if ex.g.cfg.TLS != nil {
+	if ex.c.isTLS && !ex.c.isForwarded {
 		proto = "https"
 	}
 	b = http1.AppendField(b, "X-Forwarded-For", from)

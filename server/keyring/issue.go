@@ -29,36 +29,51 @@ func (c *CA) IssueCertificate(csrDER []byte, id transport.Identity, hosts []stri
 	if err := c.checkIdentity(id, ttl); err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate: %w", err)
 	}
+	template := &x509.Certificate{
+		Subject:     pkix.Name{Organization: []string{id.ClusterID}, CommonName: id.MemberID},
+		ExtKeyUsage: extKeyUsages(id.Role),
+		URIs:        []*url.URL{id.URI()},
+	}
+	return c.sign(template, id.String(), csrDER, hosts, ttl, now)
+}
+
+// issueGatewayCertificate signs a certificate for a TLS server. The certificate has no identity, so
+// no member accepts it from a peer.
+func (c *CA) issueGatewayCertificate(csrDER []byte, hosts []string, now time.Time) ([]byte, error) {
+	template := &x509.Certificate{
+		Subject:     pkix.Name{Organization: []string{c.ClusterID()}, CommonName: "llmos gateway"},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	return c.sign(template, "a gateway", csrDER, hosts, transport.NodeCertificateLifetime, now)
+}
+
+// sign completes template and signs it. owner describes the certificate's owner in errors.
+func (c *CA) sign(template *x509.Certificate, owner string, csrDER []byte, hosts []string, ttl time.Duration,
+	now time.Time) ([]byte, error) {
 	public, err := verifiedCSRKey(csrDER)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate for %s: %w", id, err).At("csr_der", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate for %s: %w", owner, err).At("csr_der", 0)
 	}
-	serial, err := newSerial()
-	if err != nil {
+	if template.SerialNumber, err = newSerial(); err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{
-		SerialNumber:          serial,
-		Subject:               pkix.Name{Organization: []string{id.ClusterID}, CommonName: id.MemberID},
-		NotBefore:             now.Add(-certBackdate),
-		NotAfter:              now.Add(ttl),
-		KeyUsage:              x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:           extKeyUsages(id.Role),
-		BasicConstraintsValid: true,
-		URIs:                  []*url.URL{id.URI()},
-	}
+	template.NotBefore, template.NotAfter = now.Add(-certBackdate), now.Add(ttl)
+	template.KeyUsage, template.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
 	if template.NotAfter.After(c.cert.NotAfter) {
 		template.NotAfter = c.cert.NotAfter
 	}
 	if err := addSubjectAltNames(template, hosts); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate for %s: %w", id, err).At("hosts", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate for %s: %w", owner, err).At("hosts", 0)
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, c.cert, public, c.key)
 	if err != nil {
-		return nil, fmt.Errorf("cannot sign the certificate for %s: %w", id, err)
+		return nil, fmt.Errorf("cannot sign the certificate for %s: %w", owner, err)
 	}
 	return der, nil
 }
+
+// ValidateHosts returns an error if a certificate cannot contain the given DNS names and IP addresses.
+func ValidateHosts(hosts []string) error { return addSubjectAltNames(&x509.Certificate{}, hosts) }
 
 func (c *CA) checkIdentity(id transport.Identity, ttl time.Duration) error {
 	if err := id.Validate(); err != nil {

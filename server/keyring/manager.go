@@ -183,10 +183,20 @@ func (m *Manager) IssueCertificates(csr []byte, id transport.Identity, hosts []s
 	return issueFromEachCA(m.currentKeys().authorities, csr, id, hosts, ttl, now)
 }
 
+// IssueGatewayCertificates signs one gateway certificate with each trusted CA.
+func (m *Manager) IssueGatewayCertificates(csr []byte, hosts []string, now time.Time) (*pb.RenewResponse, error) {
+	issue := func(a *CA) ([]byte, error) { return a.issueGatewayCertificate(csr, hosts, now) }
+	return collectCertificates(m.currentKeys().authorities, issue)
+}
+
 func issueFromEachCA(authorities []*CA, csr []byte, id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*pb.RenewResponse, error) {
+	return collectCertificates(authorities, func(a *CA) ([]byte, error) { return a.IssueCertificate(csr, id, hosts, ttl, now) })
+}
+
+func collectCertificates(authorities []*CA, issue func(*CA) ([]byte, error)) (*pb.RenewResponse, error) {
 	r := &pb.RenewResponse{}
 	for i, a := range authorities {
-		der, err := a.IssueCertificate(csr, id, hosts, ttl, now)
+		der, err := issue(a)
 		if err != nil {
 			return nil, err
 		}

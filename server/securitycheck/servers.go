@@ -29,12 +29,12 @@ func (r *report) checkServers(f Facts) {
 		func(s *pb.ServerStatus) bool { return s.Security.GetMetricsWithoutToken() }, "llmos server --metrics-token-file FILE --save")
 	add(rule{"transfers-unencrypted", gap, "Servers run with --bulk-seal none, so transfers between nodes can be read and changed on the network.", restartServer},
 		func(s *pb.ServerStatus) bool { return s.Security.GetUnencryptedTransfers() }, "llmos server --bulk-seal aes --save")
-	add(rule{"gateway-without-tls", gap, "The gateways of servers use plain HTTP, so API keys and requests can be read on the network.",
-		restartServer + " If you serve no models, use --gateway none instead."},
+	add(rule{"gateway-without-tls", gap, "The gateways of servers accept plain HTTP, so API keys can be read on the network.",
+		restartServer + " Behind a proxy on the same host, loopback connections can still use plain HTTP."},
 		func(s *pb.ServerStatus) bool {
 			return s.Security.GetGatewayAddr() != "" && !s.Security.GatewayTls && !isLoopback(s.Security.GatewayAddr)
-		}, "llmos server --gateway-cert CERT_FILE --gateway-key KEY_FILE --save")
-	add(rule{"gateway-keys-optional", gap, "The gateways of servers accept local requests without an API key, because the cluster runs with llmos dev.",
+		}, "llmos server --gateway-plain-http=false --save")
+	add(rule{"gateway-keys-optional", gap, "The gateways of servers need no API key from their own Unix user, as in llmos dev.",
 		"Create the cluster with llmos server and llmos agent instead."},
 		func(s *pb.ServerStatus) bool { return s.Security.GetGatewayKeysOptional() }, "llmos server --bootstrap")
 
@@ -42,8 +42,9 @@ func (r *report) checkServers(f Facts) {
 		addr, isPlain := strings.CutPrefix(url, "http://")
 		return !isPlain || isLoopback(addr) || slices.ContainsFunc(servers, func(s *pb.ServerStatus) bool { return s.Security.GetGatewayUrl() == url })
 	})
-	r.add(rule{"standalone-gateway-without-tls", gap, "Separate gateways use plain HTTP, so API keys and requests can be read on the network.", "Restart each gateway with these additional flags."},
-		"gateway", standalone, "llmos gateway --gateway-cert CERT_FILE --gateway-key KEY_FILE")
+	r.add(rule{"standalone-gateway-without-tls", gap, "Standalone gateways accept plain HTTP, so API keys can be read on the network.",
+		"Install the current release, and restart each gateway without --gateway-plain-http."},
+		"gateway", standalone, "llmos gateway --gateway-plain-http=false")
 }
 
 // serverName includes the ID, because several servers can have the same name.
@@ -57,5 +58,6 @@ func serverName(s *pb.ServerStatus) string {
 // isLoopback reports whether a listener's IP:PORT is reachable only from its own host, as it is behind
 // a local proxy that terminates TLS.
 func isLoopback(addr string) bool {
-	return strings.HasPrefix(addr, "127.") && strings.Trim(addr, "0123456789.:") == "" || strings.HasPrefix(addr, "[::1]:")
+	isIPv4 := strings.HasPrefix(addr, "127.") && strings.Trim(addr, "0123456789.:") == ""
+	return isIPv4 || strings.HasPrefix(addr, "[::1]:") || strings.HasPrefix(addr, "localhost:")
 }

@@ -38,6 +38,7 @@ type TrafficTable struct {
 type gatewayState struct {
 	reportedAt time.Duration
 	url        string
+	publicURL  string
 	seq        uint64
 	index      uint64
 	waiting    map[string]int // queued requests, by service job ID
@@ -119,6 +120,16 @@ func (t *TrafficTable) GatewayURLs(now time.Duration) (urls []string) {
 	}
 	slices.Sort(urls)
 	return slices.Compact(urls)
+}
+
+// PublicGatewayURL returns the lowest public URL of the active gateways, or "" if none has one.
+func (t *TrafficTable) PublicGatewayURL(now time.Duration) (url string) {
+	for _, g := range t.gateways { // unordered: computes a minimum
+		if g.publicURL != "" && now-g.reportedAt < GatewayReportTTL && (url == "" || g.publicURL < url) {
+			url = g.publicURL
+		}
+	}
+	return url
 }
 
 // IsWarmedUp reports whether the table is old enough to have received a report from every gateway.

@@ -41,6 +41,7 @@ func (u rateLimitUsage) plus(b rateLimitUsage) rateLimitUsage {
 func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, now time.Duration) {
 	duplicate := r.Seq == g.seq
 	g.reportedAt, g.seq, g.index, g.url = now, r.Seq, r.Index, r.Url
+	g.publicURL = r.PublicUrl
 	t.subtractOutstanding(g)
 	g.waiting, g.replicas = map[string]int{}, map[string]int{}
 	for _, s := range r.Services {

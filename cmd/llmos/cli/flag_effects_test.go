@@ -91,7 +91,8 @@ var unobservedFlags = map[string]string{
 var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
 	"access show", "attach", "audit", "checkpoints", "checkpoints pull", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
-	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "notify ls", "pool ls", "ps", "pull", "prepare-project",
+	"debug profile", "devices", "exec", "forecast", "forward", "history export",
+	"key ca", "key ls", "keys", "links", "logs", "nodes", "notify ls", "pool ls", "ps", "pull", "prepare-project",
 	"queue ls", "queue usage", "report", "reserve ls", "runs", "tensorboard", "secret ls", "security check", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// This command needs nodes that change their state; test/e2e covers its flags.

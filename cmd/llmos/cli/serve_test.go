@@ -46,7 +46,7 @@ func (s *fakeServer) RemoveAccessKey(_ context.Context, r *pb.RemoveAccessKeyReq
 func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 	s := &fakeServer{views: []*pb.JobView{clitest.ServiceView(1),
 		clitest.ServiceView(1, clitest.ReplicaView(0, clitest.JobRunning, true, ""))},
-		status: &pb.ClusterStatus{Gateways: []string{"http://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
+		status: &pb.ClusterStatus{Gateways: []string{"https://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	var b strings.Builder
 	for _, line := range []string{

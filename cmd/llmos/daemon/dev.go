@@ -12,8 +12,11 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"os/user"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -55,6 +58,7 @@ const (
 type devFlags struct {
 	dataDir       string
 	clientDir     string
+	trustedQueues []string
 	devices       string
 	listen        string
 	agentListen   string
@@ -64,6 +68,7 @@ type devFlags struct {
 	user          string
 	poolCommands  string
 	keepTasks     bool
+	plainHTTP     bool
 	gatewayIfFree bool // --gateway was not set, so an address in use is not an error
 }
 
@@ -97,10 +102,13 @@ func (c *Commands) Dev() *cobra.Command {
 	f.StringVar(&o.devices, "devices", "", "simulate the GPUs in `SPEC`, such as 8xA100-40GB; for a node without GPUs, use --devices none (default: the real GPUs, or "+devSimulatedDevices+" if the machine has no GPU)")
 	f.StringVar(&o.listen, "listen", devServerAddr, "run the server on `HOST:PORT`")
 	f.StringVar(&o.agentListen, "agent-listen", devAgentAddr, "run the agent on `HOST:PORT`")
-	f.StringVar(&o.gateway, "gateway", devGatewayAddr, "run the model gateway on `HOST:PORT`, where local clients need no API key; to disable the gateway, use --gateway none")
+	f.StringVar(&o.gateway, "gateway", devGatewayAddr,
+		"run the model gateway on `HOST:PORT`, where your local programs need no API key; to disable the gateway, use --gateway none")
+	addPlainHTTPFlag(cmd, &o.plainHTTP)
 	f.StringVar(&o.console, "console", "", "serve the web console on this loopback `HOST:PORT`; to disable the console, use --console none (default: 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port)")
 	f.StringVar(&o.runtimeSocket, "engine", "", "path to the container runtime's `SOCKET` (default: detect Docker or Podman)")
 	f.StringVar(&o.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the current user)")
+	f.StringArrayVar(&o.trustedQueues, "trust-queue", nil, cmdutil.TrustQueueUsage)
 	f.StringVar(&o.poolCommands, "pool-commands", defaultPoolCommandDir, poolCommandsUsage)
 	f.BoolVar(&o.keepTasks, "keep-tasks", false, `leave tasks running when "llmos dev" exits`)
 	daemonconfig.BindEnv(f, "engine", "LLMOS_ENGINE")
@@ -166,6 +174,19 @@ func (d *devCluster) initDataDirAndLog() (io.Closer, error) {
 	return f, nil
 }
 
+// ownerUIDs returns the Unix user that runs the cluster, and the default user of its tasks.
+func (d *devCluster) ownerUIDs() []uint32 {
+	uids := []uint32{uint32(os.Geteuid())}
+	id, _, _ := strings.Cut(d.flags.user, ":")
+	if u, err := user.Lookup(id); err == nil {
+		id = u.Uid
+	}
+	if uid, err := strconv.ParseUint(id, 10, 32); err == nil { // the agent reports an invalid --user
+		uids = append(uids, uint32(uid))
+	}
+	return uids
+}
+
 func (d *devCluster) startServer(ctx context.Context) error {
 	cfg := server.DefaultConfig()
 	cfg.DataDir, cfg.ClientDir = filepath.Join(d.dir, "server"), filepath.Join(d.dir, "client")
@@ -174,7 +195,8 @@ func (d *devCluster) startServer(ctx context.Context) error {
 	cfg.Log, cfg.Version = d.log.With("process", "server"), d.cli.Version()
 	cfg.Timing.HeartbeatTimeout, cfg.Timing.ElectionTimeout, cfg.Timing.LeaderLease = devHeartbeatTimeout, devHeartbeatTimeout, devLeaderLease
 	if d.flags.gateway != disabledListenAddr {
-		cfg.Gateway = gateway.Config{Listen: d.flags.gateway, AllowLocalWithoutKey: true, DrainTimeout: devGatewayDrainTimeout}
+		cfg.Gateway = gateway.Config{Listen: d.flags.gateway, KeylessUIDs: d.ownerUIDs(), AllowPlainHTTP: d.flags.plainHTTP,
+			DrainTimeout: devGatewayDrainTimeout}
 		cfg.GatewayOptional = d.flags.gatewayIfFree
 	}
 	s, err := server.New(ctx, cfg)
@@ -239,6 +261,11 @@ func (d *devCluster) startAgent(ctx context.Context) (*agent.Agent, error) {
 	cfg.DataDir, cfg.Listen, cfg.Join = filepath.Join(d.dir, "agent"), d.flags.agentListen, []string{d.server.Addr()}
 	cfg.Log, cfg.Version = d.log.With("process", "agent"), d.cli.Version()
 	cfg.Devices, cfg.RuntimeSocket, cfg.TaskUser, cfg.MountDirs = d.flags.devices, d.flags.runtimeSocket, d.flags.user, []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
+	trustedQueues, err := cmdutil.ParseTrustedQueues(d.flags.trustedQueues)
+	if err != nil {
+		return nil, err
+	}
+	cfg.TrustedQueues = trustedQueues
 	if cfg.Devices == "" && !d.hasNVIDIAGPUs(ctx) {
 		cfg.Devices, d.simulationReason = devSimulatedDevices, "no GPU was found; use --devices to simulate other GPUs"
 	} else if cfg.Devices != "" {
@@ -333,8 +360,10 @@ func (d *devCluster) printBanner(ctx context.Context) {
 			line("node", formatNodeSummary(n, d.simulationReason))
 		}
 	}
-	if addr := d.server.GatewayAddr(); addr != "" {
-		line("gateway", fmt.Sprintf("http://%s/v1 (base URL for OpenAI clients; local clients can use any API key)", addr))
+	if url := d.server.GatewayURL(); strings.HasPrefix(url, "http://127.") {
+		line("gateway", url+"/v1 (base URL for OpenAI clients; your local programs can use any API key)")
+	} else if url != "" {
+		line("gateway", url+"/v1 (base URL for OpenAI clients; to create an API key, run: llmos key create)")
 	} else if d.flags.gateway != disabledListenAddr {
 		line("gateway", fmt.Sprintf("disabled because %s is in use; choose another address with --gateway", d.flags.gateway))
 	}

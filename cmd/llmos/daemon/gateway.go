@@ -21,6 +21,7 @@ import (
 	"llmos/proto/util/ctxtime"
 	"llmos/server/gateway"
 	"llmos/server/jobspec"
+	"llmos/server/keyring"
 	"llmos/transport"
 	"llmos/transport/advertise"
 )
@@ -39,6 +40,8 @@ type gatewayFlags struct {
 	drainTimeout      time.Duration
 	origins           []string
 	memory            string
+	names             []string
+	plainHTTP         bool
 }
 
 // addFlags registers the gateway flags. name, listen and more are the name, default value and help
@@ -46,12 +49,21 @@ type gatewayFlags struct {
 func (g *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
 	f := cmd.Flags()
 	f.StringVar(&g.listen, name, listen, "run the model gateway on `HOST:PORT`"+more)
-	f.StringVar(&g.cert, "gateway-cert", "", "read the gateway's TLS certificate from this PEM `FILE` (default: serve plain HTTP)")
+	f.StringVar(&g.cert, "gateway-cert", "",
+		"read the gateway's TLS certificate from this PEM `FILE` (default: a certificate from the cluster's CA)")
 	f.StringVar(&g.key, "gateway-key", "", "read the private key of the gateway's TLS certificate from this PEM `FILE`")
+	f.StringSliceVar(&g.names, "gateway-names", nil,
+		"add these comma-separated DNS `NAMES` or IP addresses to the gateway's certificate from the cluster's CA")
+	addPlainHTTPFlag(cmd, &g.plainHTTP)
 	f.DurationVar(&g.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")
 	f.StringSliceVar(&g.origins, "gateway-origins", []string{gateway.AnyOrigin}, "let browsers call the gateway from these comma-separated `ORIGINS` (CORS), such as https://chat.example.org; to reject all origins, use --gateway-origins none")
 	f.StringVar(&g.memory, "gateway-memory", "", "let the gateway use up to `SIZE` of memory in total to buffer request bodies (default: 256Mi)")
 	daemonconfig.BindEnv(f, name, "LLMOS_GATEWAY")
+}
+
+func addPlainHTTPFlag(cmd *cobra.Command, allow *bool) {
+	cmd.Flags().BoolVar(allow, "gateway-plain-http", false,
+		"let other hosts, such as a proxy that terminates TLS, send API keys to the gateway unencrypted")
 }
 
 func (g *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
@@ -59,7 +71,16 @@ func (g *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
 	if g.listen == disabledListenAddr {
 		cfg.Listen = ""
 	}
-	var err error
+	cfg.Names, cfg.AllowPlainHTTP = g.names, g.plainHTTP
+	if len(g.names) > gateway.MaxNames {
+		return cfg, cmdutil.InvalidInputf("--gateway-names lists %d names; the limit is %d", len(g.names), gateway.MaxNames).
+			Hint("for more names, use your own certificate with --gateway-cert and --gateway-key")
+	}
+	err := keyring.ValidateHosts(g.names)
+	if err != nil {
+		return cfg, cmdutil.InvalidInputf("--gateway-names: %w", err).
+			Hint("list names without a scheme or port, such as models.example.org")
+	}
 	if g.memory != "" {
 		if cfg.MaxBodyMemory, err = jobspec.ParseBytes(g.memory); err != nil {
 			return cfg, cmdutil.ErrorAtField(err, "--gateway-memory")
@@ -85,7 +106,8 @@ func (c *Commands) Gateway() *cobra.Command {
 	o, p := &gatewayFlags{}, &processFlags{}
 	cmd := &cobra.Command{
 		Use: "gateway", Short: "Run a standalone gateway that routes requests to services", Long: gatewayLong, Args: cmdutil.RequireArgCount(0, 0, "no arguments"),
-		Example: "  llmos gateway --listen 0.0.0.0:80\n  llmos gateway --listen :443 --gateway-cert chain.pem --gateway-key key.pem",
+		Example: "  llmos gateway --listen 127.0.0.1:7380\n" +
+			"  llmos gateway --listen :443 --gateway-cert chain.pem --gateway-key key.pem",
 		RunE: WithInit(func(cmd *cobra.Command, _ []string) error {
 			log, err := p.newLogger(c.ErrOut)
 			if err != nil {
@@ -140,6 +162,10 @@ func (c *Commands) runGateway(ctx context.Context, selectCluster ClusterSelector
 	}
 	cfg.Relay = func(ctx context.Context, _ *pb.ForwardStart) (pb.ClusterService_ConnectReplicaClient, error) {
 		return d.client.ConnectReplica(ctx)
+	}
+	cfg.CA = &gateway.ClusterCA{Trusted: creds.TrustedCAs}
+	cfg.CA.Issue = func(ctx context.Context, req *pb.IssueGatewayCertificateRequest) (*pb.RenewResponse, error) {
+		return d.client.IssueGatewayCertificate(ctx, req)
 	}
 	cfg.Host = advertise.DetectHost("", cfg.Listen, servers)
 	if d.Gateway, err = gateway.Listen(cfg); err != nil {

@@ -48,6 +48,9 @@ spec:
           command: [python3, /scripts/start_server.py]
           args:
             - --advertise=$(LLMOS_NAME).{{ include "llmos.serverDomain" . }}
+            {{- $gateway := printf "%s-gateway" (include "llmos.name" .) }}
+            {{- $qualified := printf "%s.%s" $gateway .Release.Namespace }}
+            - --gateway-names={{ $gateway }},{{ $qualified }},{{ $qualified }}.svc,{{ $qualified }}.svc.{{ .Values.clusterDomain }}
             # With a settings file, the server saves no flags that would outlast a change of the values.
             - --config=/dev/null
             {{- range $server.extraArgs }}

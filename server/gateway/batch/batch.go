@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net/http"
@@ -39,7 +40,7 @@ type Config struct {
 	Endpoint string
 	// MaxRequests limits the number of requests in the input. Zero means no limit.
 	MaxRequests int
-	// Gateways lists gateway base URLs, such as http://10.0.0.1:7380. Run fails over to the next
+	// Gateways lists gateway base URLs, such as https://10.0.0.1:7380. Run fails over to the next
 	// gateway when one is unreachable.
 	Gateways []string
 	// GetAPIKey returns the API key to send, or "" for no key. rejected is true if the gateway
@@ -55,6 +56,8 @@ type Config struct {
 	DrainTimeout time.Duration
 	// Transport sends the requests. If Transport is nil, Run creates its own.
 	Transport http.RoundTripper
+	// TLS verifies the gateways if Transport is nil. If TLS is nil, Run trusts the system's CAs.
+	TLS *tls.Config
 	// OnProgress, if not nil, is called after each result. Calls are never concurrent.
 	OnProgress func(Progress)
 }
@@ -150,7 +153,7 @@ func newRunner(cfg Config, out *outputFile, requests int) *runner {
 	}
 	if cfg.Transport == nil {
 		own := http.DefaultTransport.(*http.Transport).Clone()
-		own.MaxIdleConnsPerHost, own.Proxy = cfg.MaxConcurrency, nil
+		own.MaxIdleConnsPerHost, own.Proxy, own.TLSClientConfig = cfg.MaxConcurrency, nil, cfg.TLS
 		cfg.Transport = own
 	}
 	r := &runner{Config: cfg, id: rand.Text(), out: out, client: &http.Client{Transport: cfg.Transport}, limiter: newConcurrencyLimiter(cfg.MaxConcurrency), gateways: gatewayPool{urls: cfg.Gateways}, start: time.Now(),

@@ -3,7 +3,6 @@ package batch
 import (
 	"context"
 	"crypto/rand"
-	"crypto/tls"
 	"encoding/binary"
 	"encoding/hex"
 	"log/slog"
@@ -40,9 +39,8 @@ type ServerConfig struct {
 	ListGateways func(context.Context) ([]string, error)
 	// SelfURL returns this gateway's URL.
 	SelfURL func() string
-	// PeerTLS is the TLS configuration for connections to other gateways. If PeerTLS is nil, the
-	// system roots are used.
-	PeerTLS *tls.Config
+	// DialPeerTLS opens a TLS connection to another gateway.
+	DialPeerTLS func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Dial returns a connection to this gateway whose requests are authenticated as the API key
 	// with the given ID. An empty ID stands for a caller that needs no key.
 	Dial func(key string) (net.Conn, error)
@@ -100,7 +98,13 @@ func NewServer(cfg ServerConfig) *Server {
 	d := &Server{cfg: cfg, limits: storageLimits{maxFileBytes, maxBytesPerKey, maxFilesPerKey}, records: map[string]*objectRecord{}, usedBytes: map[string]int64{},
 		cancels: map[string]context.CancelCauseFunc{}, scheduler: newBatchScheduler()}
 	d.hasDiskSpace = func() bool { return hasFreeDiskSpace(cfg.Dir) }
-	d.client = &http.Client{Transport: &http.Transport{TLSClientConfig: cfg.PeerTLS, DialContext: (&net.Dialer{Timeout: peerDialTimeout}).DialContext,
+	dialTLS := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
+		defer cancel()
+		return cfg.DialPeerTLS(ctx, network, addr)
+	}
+	d.client = &http.Client{Transport: &http.Transport{DialTLSContext: dialTLS,
+		DialContext:           (&net.Dialer{Timeout: peerDialTimeout}).DialContext,
 		ResponseHeaderTimeout: peerResponseTimeout, DisableCompression: true, IdleConnTimeout: time.Minute}}
 	if cfg.Dir == "" {
 		return d

@@ -89,6 +89,7 @@ func validRequestsForRedObjects(node string) map[string]proto.Message {
 // deniedRPCs lists the RPCs that the server must deny to every user of red, whatever the request.
 var deniedRPCs = strings.Fields(`
 	RemoveNode DrainNode DivideGPU RepairNode TestNode RunNodeHook CreateReservation RemoveReservation SetPool RemovePool SetSchedulerConfig FinishUpgrade HoldUpgrade RemoveServer
+	IssueGatewayCertificate
 	WatchRoutes ConnectReplica ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
 	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask ChangeRounds GetRounds
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent

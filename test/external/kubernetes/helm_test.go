@@ -152,9 +152,12 @@ func (r *release) agentsOfferTheirLimits(t *testing.T) {
 		}
 	}
 	const probe = `df --output=fstype,size -h /dev/shm | tail -1 | xargs
-python3 -c 'import http.client as h; c = h.HTTPConnection("llmos-gateway", 7380); c.request("GET", "/v1/models"); print(c.getresponse().status)'
+SSL_CERT_FILE=$(mktemp); export SSL_CERT_FILE; echo "$CA" >"$SSL_CERT_FILE"
+python3 -c 'import http.client as h; c = h.HTTPSConnection("llmos-gateway", 7380)
+c.request("GET", "/v1/models"); print(c.getresponse().status)'
 cat /proc/[0-9]*/environ 2>/dev/null | grep -ac 'llmos1[.]c-' || true`
-	if got, want := r.llmos.must(t, "run", "--follow", "--", "bash", "-c", probe), "tmpfs 256M\n401\n0"; got != want {
+	script := "CA='" + r.llmos.must(t, "key", "ca") + "'\n" + probe
+	if got, want := r.llmos.must(t, "run", "--follow", "--", "bash", "-c", script), "tmpfs 256M\n401\n0"; got != want {
 		t.Errorf("a task printed %q for /dev/shm, the gateway's status and the number of readable tokens, want %q", got, want)
 	}
 }

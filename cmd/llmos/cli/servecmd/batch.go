@@ -2,10 +2,13 @@ package servecmd
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -15,6 +18,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/jobview"
 	"llmos/proto/fault"
+	"llmos/proto/gatewaytls"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/server/gateway/batch"
@@ -73,7 +77,8 @@ func BatchCommand(a *clibase.App) *cobra.Command {
 	f.StringVar(&o.model, "model", "", "send all requests to `MODEL`, overriding the model in each request")
 	f.StringVar(&o.answersPath, "answers", "", "write the responses to `FILE` (default: requests.answers.jsonl for the input file requests.jsonl)")
 	f.IntVar(&o.concurrency, "at-once", 0, fmt.Sprintf("send at most `N` concurrent requests (default: adapt to the spare capacity, up to %d)", batch.DefaultMaxConcurrency))
-	f.StringSliceVar(&o.gateways, "gateway", nil, "send requests to the gateway at `URL`, such as http://10.0.0.1:7380 (default: the cluster's gateways)")
+	f.StringSliceVar(&o.gateways, "gateway", nil,
+		"send requests to the gateway at `URL`, such as https://10.0.0.1:7380 (default: the cluster's gateways)")
 	f.StringVar(&o.key, "key", "", "API `KEY` for the gateway (default: create a temporary API key for this batch)")
 	clibase.BindFlagToEnv(f, "key", "LLMOS_API_KEY")
 	return cmd
@@ -91,11 +96,7 @@ func runBatch(a *clibase.App, cmd *cobra.Command, o *batchFlags, input string) e
 	}
 	if s != nil {
 		defer s.SaveAndClose()
-		if len(cfg.Gateways) == 0 {
-			callCtx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
-			cfg.Gateways = gatewayURLs(callCtx, s)
-			cancel()
-		}
+		selectGateways(ctx, s, o, &cfg)
 	}
 	keys := &batchKeySource{session: s, providedKey: o.key, timeout: o.conn.Timeout, name: filepath.Base(input)}
 	defer keys.revokeCreatedKey()
@@ -106,6 +107,7 @@ func runBatch(a *clibase.App, cmd *cobra.Command, o *batchFlags, input string) e
 			return err
 		}
 		cfg.Gateways = sortGatewayURLs(keys.createdKey.Gateways)
+		cfg.TLS = gatewaytls.ClientConfig(keys.createdKey.GatewayCa)
 	}
 	cfg.GetAPIKey = keys.nextKey
 	t := &batchProgress{colors: a.StderrColorizer(), name: filepath.Base(input), startTime: a.Now()}
@@ -115,6 +117,28 @@ func runBatch(a *clibase.App, cmd *cobra.Command, o *batchFlags, input string) e
 		a.Eprintf("\r\x1b[K")
 	}
 	return reportBatchResult(ctx, a, o, t, cfg, at, err)
+}
+
+// selectGateways sets the gateways of cfg, unless --gateway names them, and the CAs that verify them.
+func selectGateways(ctx context.Context, s *clibase.Session, o *batchFlags, cfg *batch.Config) {
+	ctx, cancel := context.WithTimeout(ctx, o.conn.Timeout)
+	defer cancel()
+	isHTTPS := func(url string) bool { return strings.HasPrefix(url, "https://") }
+	if len(o.gateways) > 0 && !slices.ContainsFunc(o.gateways, isHTTPS) {
+		return
+	}
+	status, _ := s.GetStatus(ctx, &pb.GetStatusRequest{}) // batch.Run reports the lack of a gateway
+	if len(o.gateways) == 0 {
+		cfg.Gateways, cfg.TLS = sortGatewayURLs(status.GetGateways()), gatewaytls.ClientConfig(status.GetGatewayCa())
+		return
+	}
+	// The URL may lead to a proxy with a public certificate.
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		roots = x509.NewCertPool()
+	}
+	roots.AppendCertsFromPEM([]byte(status.GetGatewayCa()))
+	cfg.TLS = &tls.Config{RootCAs: roots}
 }
 
 // batchKeySource supplies the API key for gateway requests. The key is the one from --key, empty if

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -26,11 +27,12 @@ To manage the cluster's internal CA, gossip and content keys, see "llmos keys".`
 // KeyCommand returns the command llmos key.
 func KeyCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: clibase.RequireArgCount(0, 0, "the subcommand create, ls or rm"),
+		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong,
+		Args:    clibase.RequireArgCount(0, 0, "the subcommand create, ls, rm or ca"),
 		Example: "  llmos key create --name web\n  llmos key ls\n  llmos key rm web",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(keyCreateCommand(a), keyListCommand(a), keyRemoveCommand(a))
+	cmd.AddCommand(keyCreateCommand(a), keyListCommand(a), keyRemoveCommand(a), keyCACommand(a))
 	return cmd
 }
 
@@ -70,6 +72,7 @@ when your login ends or when you lose the member role. In a task, the key ends w
 					a.Printf("%s\n", resp.Key)
 					if !o.quiet {
 						a.Eprintf("%s\n", a.StderrColorizer().Colorize(clibase.StyleFaint, "  save this API key now, because it cannot be shown again; "+formatAPIKeyScope(a, resp.Record)))
+						a.Eprintf("%s", formatKeyUsage(a.StderrColorizer(), findGatewayAccess(ctx, s)))
 					}
 				})
 			})
@@ -198,6 +201,32 @@ func apiKeyTable(a *clibase.App, keys []*pb.AccessKey) *clibase.Table {
 			clibase.PlainCell(clibase.FormatRateLimit(k.Limit)))
 	}
 	return t
+}
+
+func keyCACommand(a *clibase.App) *cobra.Command {
+	var c clibase.ConnectionFlags
+	cmd := &cobra.Command{
+		Use: "ca", Short: "Print the CA certificate with which clients verify the gateways",
+		Args:    clibase.RequireArgCount(0, 0, "no arguments"),
+		Long:    "Print the cluster's CA certificate in PEM format. During a CA rotation, the output contains both CAs.",
+		Example: "  llmos key ca > " + savedCAFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
+				status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
+				if err != nil {
+					return err
+				}
+				if status.GatewayCa == "" {
+					return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the servers' release has no CA for gateways").
+						Hint("upgrade the servers; to list their releases, run: llmos status")
+				}
+				a.Printf("%s", status.GatewayCa)
+				return nil
+			})
+		},
+	}
+	c.AddFlags(cmd)
+	return cmd
 }
 
 func keyRemoveCommand(a *clibase.App) *cobra.Command {

@@ -211,28 +211,29 @@ func formatServiceUsage(t clibase.Colorizer, spec *pb.JobSpec, s ServiceEndpoint
 		state = t.Colorize(clibase.ColorYellow, "is starting")
 	}
 	fmt.Fprintf(&b, "%s %s: revision %d, %s\n", t.Colorize(clibase.StyleBold, s.JobID), state, s.Revision, replicas)
-	line := func(name, text string) {
-		fmt.Fprintf(&b, "  %s %s\n", t.Colorize(clibase.StyleFaint, fmt.Sprintf("%-8s", name)), text)
-	}
+	line := func(name, text string) { b.WriteString(formatUsageLine(t, name, text)) }
 	if s.URL == "" {
 		line("gateway", "none found; to start a gateway, run: llmos gateway")
 		return strings.TrimSuffix(b.String(), "\n")
 	}
-	key := ""
-	if !s.keyOptional {
-		key = ` -H "Authorization: Bearer $LLMOS_API_KEY"`
+	if !s.gateway.keyOptional {
 		line("key", "export LLMOS_API_KEY=$(llmos key create --quiet --queue "+cmp.Or(spec.GetQueue(), clibase.DefaultQueueName)+")")
+	}
+	if step := s.gateway.caStep(); step != "" {
+		line("CA", step)
 	}
 	if !isOpenAICompatible(spec.GetService()) {
 		line("url", s.URL)
-		line("try it", "curl"+key+" "+s.URL)
+		line("try it", s.gateway.curl(s.URL))
+		line("Python", s.gateway.pythonGet(s.URL))
 		return strings.TrimSuffix(b.String(), "\n")
 	}
 	line("base URL", s.BaseURL)
 	line("model", strings.Join(s.Models, ", "))
-	line("try it", fmt.Sprintf(`curl%s %s/chat/completions -H "Content-Type: application/json" \`, key, s.BaseURL))
-	fmt.Fprintf(&b, `             -d '{"model": %q, "messages": [{"role": "user", "content": "Hello!"}]}'`, s.Models[0])
-	return b.String()
+	line("try it", s.gateway.curl(s.BaseURL+"/chat/completions")+` -H "Content-Type: application/json" \`)
+	fmt.Fprintf(&b, `             -d '{"model": %q, "messages": [{"role": "user", "content": "Hello!"}]}'`+"\n", s.Models[0])
+	line("Python", s.gateway.pythonChat(s.Models[0]))
+	return strings.TrimSuffix(b.String(), "\n")
 }
 
 // isOpenAICompatible reports whether a service is known to serve the OpenAI API.

@@ -279,14 +279,16 @@ type ServiceEndpoints struct {
 	JobID    string   `json:"job_id"`
 	Revision uint64   `json:"revision"`
 	BaseURL  string   `json:"base_url"` // for OpenAI clients; empty if no gateway is known
-	URL      string   `json:"url"`      // for plain HTTP clients
+	URL      string   `json:"url"`      // for other HTTP clients
 	Models   []string `json:"models"`
+	// CACertificate is set if the URLs need the cluster's CA. The format is PEM.
+	CACertificate string `json:"ca_certificate,omitempty"`
 	// The counts are set only if the update ended with fewer ready replicas than requested.
 	ReadyReplicas   int32 `json:"ready_replicas,omitempty"`
 	DesiredReplicas int32 `json:"desired_replicas,omitempty"`
 
-	ready       bool
-	keyOptional bool // the gateway accepts requests from this machine without an API key
+	ready   bool
+	gateway gatewayAccess
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
@@ -299,11 +301,9 @@ func showServiceEndpoints(ctx context.Context, a *clibase.App, s *clibase.Sessio
 	if len(out.Models) == 0 {
 		out.Models = []string{spec.Name}
 	}
-	if gatewayURL := firstGatewayURL(ctx, s); gatewayURL != "" {
-		out.BaseURL, out.URL = gatewayURL+"/v1", gatewayURL+"/services/"+spec.Name+"/"
-		// Only the gateway of `llmos dev` exempts local clients. Other gateways require an API key
-		// even on a loopback address.
-		out.keyOptional = s.ClientConfig.Dev && clibase.IsLoopbackURL(gatewayURL)
+	if out.gateway = findGatewayAccess(ctx, s); out.gateway.url != "" {
+		out.BaseURL, out.URL = out.gateway.url+"/v1", out.gateway.url+"/services/"+spec.Name+"/"
+		out.CACertificate = out.gateway.caPEM
 	}
 	if o.output.JSON {
 		return json.NewEncoder(a.Out).Encode(out)

@@ -55,9 +55,9 @@ function Counts({ wish, changed }: { wish: { low: number; high: number }; change
 const perSecond = (n: number): string => (n < 10 ? n.toFixed(1) : whole(n));
 
 /** The line that tries a service. */
-function tryLine(view: JobView, gateway: string): string {
+function tryLine(view: JobView, gateway: string, needsCA: boolean): string {
   const { spec } = view.job;
-  const key = '-H "Authorization: Bearer $API_KEY"';
+  const key = `${needsCA ? '--cacert llmos-ca.crt ' : ''}-H "Authorization: Bearer $API_KEY"`;
   if (!spec.service?.engine || spec.service.engine === 'none') return `curl ${key} ${gateway}/services/${spec.name}/`;
   const model = spec.service.models[0] || spec.name;
   return `curl ${key} ${gateway}/v1/chat/completions -H 'Content-Type: application/json' -d '${JSON.stringify({ model, messages: [{ role: 'user', content: 'Hello' }] }).replaceAll("'", '')}'`;
@@ -65,7 +65,8 @@ function tryLine(view: JobView, gateway: string): string {
 
 /** What a service's own page shows of it beside what all jobs have. */
 export function ServicePanel({ view, names }: { view: JobView; names: Map<string, string> }): JSX.Element {
-  const gateway = status.value?.gateways[0] ?? '';
+  const gateway = status.value?.gateway_public_url || (status.value?.gateways[0] ?? '');
+  const needsCA = !status.value?.gateway_public_url && gateway.startsWith('https://');
   const { service, job } = view;
   const wanted = job.serving?.replicas ?? 0;
   const figures: [string, string, boolean][] = service ? [
@@ -84,8 +85,9 @@ export function ServicePanel({ view, names }: { view: JobView; names: Map<string
     {gateway && !ended(job) && !ownerOf(job) && <section class="example"><h2>Send a request</h2>
       <p>Requests require an API key. Create a key with the CLI:</p>
       <Command line={`export API_KEY=$(llmos key create -q --queue ${quoted(job.spec.queue || 'default')})`} />
+      {needsCA && <><p>Save the cluster's CA certificate:</p><Command line="llmos key ca > llmos-ca.crt" /></>}
       <p>Then send a request to the gateway:</p>
-      <Command line={tryLine(view, gateway)} />
+      <Command line={tryLine(view, gateway, needsCA)} />
     </section>}
   </>;
 }

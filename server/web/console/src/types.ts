@@ -112,7 +112,7 @@ export interface NodeView {
 
 export interface Status {
   cluster_id: string; name: string; leader_id: string; nodes_ready: number; nodes_total: number; devices_free: number; devices_total: number;
-  jobs_pending: number; jobs_running: number; gateways: string[]; clock_ms: string; invariant_fault: string;
+  jobs_pending: number; jobs_running: number; gateways: string[]; gateway_public_url: string; clock_ms: string; invariant_fault: string;
 }
 
 export interface Limit { resource: string; nominal: string; borrow: string }

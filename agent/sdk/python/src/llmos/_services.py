@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Mapping, Optional, Sequence, Tuple, Union
 
 from ._cli import cli_output, flags
@@ -26,6 +26,8 @@ class Service:
     """The URL for all other requests."""
     models: Tuple[str, ...] = ()
     """The model names with which OpenAI clients select the service."""
+    ca_certificate: str = field(default="", repr=False)
+    """The PEM certificate that verifies HTTPS URLs, for `ssl.create_default_context(cadata=...)`. Empty if not needed."""
 
     def scale(self, replicas: Union[int, str]) -> None:
         """Set the number of replicas, or an autoscaling range such as `"1..8"`. The call does not wait."""
@@ -92,4 +94,5 @@ def serve(
     if command:
         arguments += ["--", *command]
     response = json.loads(cli_output(arguments, print_warnings=True))
-    return Service(response["job_id"], response.get("base_url", ""), response.get("url", ""), tuple(response.get("models") or ()))
+    models = tuple(response.get("models") or ())
+    return Service(response["job_id"], response.get("base_url", ""), response.get("url", ""), models, response.get("ca_certificate", ""))
