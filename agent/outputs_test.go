@@ -1,13 +1,10 @@
 package agent
 
 import (
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 
 	"llmos/agent/checkpoint"
-	"llmos/agent/exec"
+	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/wait"
 )
@@ -38,10 +35,9 @@ func TestEarlyEvictionOfOutputsDoesNotFailTask(t *testing.T) {
 	}
 }
 
-// TestOutputStaysInWorkdirIfCopyIsCorrupt checks that a stored output that turns out to be
-// corrupt before the servers record it counts as not stored. The task's original file must stay on
-// the node.
-func TestOutputStaysInWorkdirIfCopyIsCorrupt(t *testing.T) {
+// TestTaskFailsIfStoredOutputIsCorrupt checks that a stored output that turns out to be corrupt
+// before the servers record it counts as not stored.
+func TestTaskFailsIfStoredOutputIsCorrupt(t *testing.T) {
 	r := newTestAgent(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `echo one > a`)
 	a.Outputs = []*pb.OutputSpec{{Path: "a", Artifact: "first"}}
@@ -56,39 +52,36 @@ func TestOutputStaysInWorkdirIfCopyIsCorrupt(t *testing.T) {
 		}
 		return false
 	})
-	r.waitForUnstoredOutput("a", "cannot store output a as artifact first: the stored copy was found to be corrupt before the servers recorded it")
+	r.waitForUnstoredOutput("cannot store output a as artifact first: the stored copy was found to be corrupt before the servers recorded it")
 }
 
-// TestTaskSucceedsEvenIfOutputCannotBeStored checks that a successful task stays successful if
-// its output cannot be stored, and that the output survives the cleanup of the task's directory. A
-// task that never wrote its output fails.
-func TestTaskSucceedsEvenIfOutputCannotBeStored(t *testing.T) {
-	r := newTestAgent(t, t.TempDir())
-	a := shellTask("j-1.e1.r0", `mkdir out; echo one > out/a; ln -s /etc/hostname out/link`)
-	a.Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "made"}}
-	r.assignTasks(a)
-	r.waitForUnstoredOutput("out", "cannot store output out as artifact made: out/link is a symbolic link that points outside the working directory")
-	if err := exec.PruneTaskDir(r.site.TaskDir("j-1.e1.r0")); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(filepath.Join(r.site.TaskDir("j-1.e1.r0"), "work", "out", "a")); err != nil {
-		t.Errorf("Stat() of the unstored output after PruneTaskDir() = %v, want the file to remain", err)
-	}
-	b := shellTask("j-2.e1.r0", `true`)
-	b.Outputs = a.Outputs
-	r.assignTasks(b)
-	if report := r.waitForState("j-2.e1.r0", pb.TaskState_TASK_STATE_FAILED); !strings.Contains(report.GetReason(), "out does not exist in the working directory") {
-		t.Errorf("the failure reason = %q, want it to name the missing output", report.GetReason())
+// TestTaskFailsIfOutputCannotBeStored checks the reason for each kind of failure.
+func TestTaskFailsIfOutputCannotBeStored(t *testing.T) {
+	const advice = "; remove the link, or copy its target"
+	for script, reason := range map[string]string{
+		`true`:                        "out does not exist in the working directory",
+		`ln -s ../gone out`:           "out does not exist in the working directory",
+		`mkdir out; ln -s ../x out/l`: "cannot follow the symbolic link out/l: no such file or directory" + advice,
+		`mkdir out; ln -s .. out/l`:   "cannot follow the symbolic link out/l: the target contains the link" + advice,
+		`mkdir out a b; ln -s ../a out/l; ln -s ../b a/l; ln -s ../a b/l`: "cannot follow the symbolic link out/l/l/l: " +
+			"the target contains the link" + advice,
+		`mkdir out; ln -s /proc/self/environ out/l`: "cannot follow the symbolic link out/l: " + taskfs.ErrHidden.Error() + advice,
+	} {
+		t.Run(script, func(t *testing.T) {
+			r := newTestAgent(t, t.TempDir())
+			a := shellTask("j-1.e1.r0", "echo one > good; "+script)
+			a.Outputs = []*pb.OutputSpec{{Path: "good", Artifact: "first"}, {Path: "out", Artifact: "made"}}
+			r.assignTasks(a)
+			r.waitForUnstoredOutput("cannot store output out as artifact made: " + reason)
+		})
 	}
 }
 
-// waitForUnstoredOutput waits for the first task to succeed, and checks that its report contains
-// the reason for not storing the output out.
-func (r *testAgent) waitForUnstoredOutput(out, reason string) {
+// waitForUnstoredOutput waits for the first task to fail because of an output.
+func (r *testAgent) waitForUnstoredOutput(reason string) {
 	r.t.Helper()
-	report := r.waitForState("j-1.e1.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
-	path := filepath.Join(r.site.TaskDir("j-1.e1.r0"), "work", out)
-	if want := reason + "; the data remains on node " + r.site.NodeName + " for 7 days, in " + path; report.GetUnkept() != want {
-		r.t.Errorf("the report's Unkept text =\n%q\nwant\n%q", report.GetUnkept(), want)
+	report := r.waitForState("j-1.e1.r0", pb.TaskState_TASK_STATE_FAILED)
+	if report.GetReason() != reason || !report.GetOutputMissing() {
+		r.t.Errorf("the report = %v, want a missing output and the reason\n%q", report, reason)
 	}
 }

@@ -160,7 +160,8 @@ func (e *taskExit) saveOutputs(ctx context.Context) {
 	switch {
 	case raised: // a function that crashed has no output, and keeps its exit code and reason
 	case err != nil:
-		e.exit.UnsavedResults = fmt.Sprintf("cannot store the outputs, because %v; the files stay in the working directory", err)
+		reason := fmt.Sprintf("cannot store the outputs, because %v; the files stay in the working directory", err)
+		e.exit = save.FailWithoutOutput(e.exit, reason)
 	default:
 		e.exit = stored
 	}

@@ -63,6 +63,7 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 	if f := a.recordPrologPass(task, report); f != nil {
 		return false, f
 	}
+	report = a.failIfOutputIsUnstored(report)
 	next := state.CopyTask(task)
 	if report.StartedMs > 0 {
 		next.StartedMs = min(report.StartedMs, maxTimeMS)

@@ -85,6 +85,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	switch {
 	case succeeded == attempt.WorldSize && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED && !a.overridesSuccess(job, attempt):
 		job.Unkept = a.describeUnsavedOutputs(jobID, epoch)
+		a.moveOutputTags(job)
 		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, endCause{text: a.txn.Text("all tasks succeeded")})
 	case job.StopRequested:
 		return a.finishStoppedJob(job, stopCause(job))

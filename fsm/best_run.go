@@ -46,13 +46,20 @@ func (a *applier) hasDiverged(run *pb.Job) bool {
 	return a.txn.Attempt(run.GetId(), run.GetEpoch()).GetDivergence() != nil
 }
 
-// tagAtPublish returns the tag that a new version gets immediately. The version of a sweep's run
-// gets none, because the run's metrics arrive later. The artifact must still have space for the tag.
+// tagAtPublish returns the tag that a new version gets immediately. A task's output gets none, because
+// the job can still fail, and the metrics of a sweep's run arrive later. The artifact must still have
+// space for the tag.
 func (a *applier) tagAtPublish(artifact *pb.Artifact, v *pb.ArtifactVersion, tag string) (string, *pb.Fault) {
-	if tag == "" || !a.isRankedOutput(a.txn.Job(v.Array), v.Artifact) || state.IsFromBestRun(a.txn, v) {
+	awaitsSuccess := v.JobId != "" && a.txn.Supports(stateversion.CompleteOutputs)
+	if tag == "" || !awaitsSuccess && !a.awaitsRanking(v) {
 		return tag, nil
 	}
 	return "", setTag(state.CopyArtifact(artifact), tag, 0)
+}
+
+// awaitsRanking reports whether only rankRun may tag a version.
+func (a *applier) awaitsRanking(v *pb.ArtifactVersion) bool {
+	return a.isRankedOutput(a.txn.Job(v.Array), v.Artifact) && !state.IsFromBestRun(a.txn, v)
 }
 
 // rankRun updates a sweep's best run and tags for a finished run. sweep must be a mutable copy.
@@ -178,10 +185,7 @@ func (a *applier) moveSweepTag(sweep *pb.Job, tag string, v *pb.ArtifactVersion)
 			return
 		}
 	}
-	// The run must finish even if the artifact has reached its tag limit since the publication.
-	if f := a.putArtifactWithTag(state.CopyArtifact(artifact), tag, v.Version); f != nil {
-		a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.not_tagged", JobId: sweep.Id, Message: f.Message})
-	}
+	a.tagOutput(sweep, tag, v)
 }
 
 // keepsTag reports whether the tagged version takes precedence over the sweep's candidate. Without

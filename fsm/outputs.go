@@ -4,8 +4,11 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -72,6 +75,54 @@ func (a *applier) checkArrayOutputNames(spec *pb.JobSpec) *pb.Fault {
 		}
 	}
 	return nil
+}
+
+// failIfOutputIsUnstored converts the report of an earlier release's agent, whose task succeeds without a
+// stored output.
+func (a *applier) failIfOutputIsUnstored(report *pb.TaskReport) *pb.TaskReport {
+	if report.State != pb.TaskState_TASK_STATE_SUCCEEDED || report.Unkept == "" || !a.txn.Supports(stateversion.CompleteOutputs) {
+		return report
+	}
+	report = proto.CloneOf(report)
+	report.State = pb.TaskState_TASK_STATE_FAILED
+	report.ExitCode = 1
+	report.Reason = report.Unkept
+	report.OutputMissing = true
+	return report
+}
+
+// moveOutputTags moves the tags of the outputs of a job that has succeeded.
+func (a *applier) moveOutputTags(job *pb.Job) {
+	hasTags := func(role *pb.RoleSpec) bool {
+		return slices.ContainsFunc(role.Outputs, func(out *pb.OutputSpec) bool { return out.Tag != "" })
+	}
+	if !a.txn.Supports(stateversion.CompleteOutputs) || !slices.ContainsFunc(job.Spec.Roles, hasTags) {
+		return
+	}
+	for _, task := range a.txn.JobTasks(job.Id, job.Epoch) {
+		for out, names := range a.declaredOutputs(job, task) {
+			v := a.versionFromTask(names[0], job.Id, job.Epoch, task.Rank)
+			if out.Tag != "" && v != nil && !a.awaitsRanking(v) && !a.tagsLaterPart(out.Tag, v) {
+				a.tagOutput(job, out.Tag, v)
+			}
+		}
+	}
+}
+
+// tagsLaterPart reports whether a tag is at a later version of the array output to which v belongs. Such a
+// tag must stay, because the tag selects no version after the tagged one.
+func (a *applier) tagsLaterPart(tag string, v *pb.ArtifactVersion) bool {
+	return v.ArrayPart != nil && slices.ContainsFunc(a.txn.Artifact(v.Artifact).Tags, func(t *pb.ArtifactTag) bool {
+		return t.Name == tag && t.Version > v.Version && arrayoutput.ID(a.txn.ArtifactVersion(v.Artifact, t.Version)) == arrayoutput.ID(v)
+	})
+}
+
+// tagOutput moves a tag to an output of a job. The job must finish even if the artifact has reached its tag
+// limit since the publication.
+func (a *applier) tagOutput(job *pb.Job, tag string, v *pb.ArtifactVersion) {
+	if f := a.putArtifactWithTag(state.CopyArtifact(a.txn.Artifact(v.Artifact)), tag, v.Version); f != nil {
+		a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.not_tagged", JobId: job.Id, Message: f.Message})
+	}
 }
 
 // describeUnsavedOutputs describes the outputs of a successful attempt that could not be stored. It

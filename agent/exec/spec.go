@@ -266,7 +266,7 @@ type Exit struct {
 	ResumeFailed   bool      `json:"resume_failed,omitempty"`  // not started, because the checkpoint to resume from was unavailable
 	NoIntactCopy   bool      `json:"no_intact_copy,omitempty"` // with ResumeFailed: the failure is definite; earlier releases also failed after a timeout
 	BadCopyNodes   string    `json:"bad_copy_nodes,omitempty"` // with NoIntactCopy: space-separated IDs of the other nodes that have no intact copy
-	UnsavedResults string    `json:"unkept,omitempty"`         // which results could not be stored, why, and where they remain
+	UnsavedResults string    `json:"unkept,omitempty"`         // set by releases before 0.11 for an output that was not stored
 
 	Metrics *taskconventions.MetricSummary `json:"metrics,omitempty"` // of the task's progress lines
 
@@ -276,7 +276,7 @@ type Exit struct {
 	OOMKilled     bool `json:"oom_killed,omitempty"`     // the task failed because it ran out of memory
 	StatusOnly    bool `json:"status_only,omitempty"`    // Reason states nothing but the exit code or the signal
 
-	OutputMissing bool   `json:"output_missing,omitempty"` // the program succeeded without a declared output
+	OutputMissing bool   `json:"output_missing,omitempty"` // the program succeeded, but a declared output was not stored
 	FilesNotice   string `json:"files_notice,omitempty"`   // which written files are only on this node
 	SavesStored   bool   `json:"saves_stored,omitempty"`   // see Task.saves_stored
 

@@ -128,6 +128,9 @@ func (src *Source) appendEntries(m *Manifest, name, dstPath string, depth int) e
 // sourceReadError classifies a read error: a permission error is ErrUnsupportedSource, and any
 // other error is ErrSourceChanged.
 func sourceReadError(dstPath string, err error) error {
+	if errors.Is(err, ErrUnsupportedSource) { // the Root has classified the error
+		return err
+	}
 	if _, fromKernel := errors.AsType[syscall.Errno](err); !fromKernel && errors.Is(err, fs.ErrPermission) {
 		return unsupportedSourceError("%v", err) // the Root has rejected the path
 	}

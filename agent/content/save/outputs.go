@@ -1,20 +1,17 @@
 package save
 
 import (
-	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -40,112 +37,114 @@ const (
 
 // pendingOutput is an output that the servers have not recorded yet.
 type pendingOutput struct {
-	waitForAck func(context.Context) bool
-	err        error
-	path       string
-	exists     bool
+	spec        *pb.OutputSpec
+	manifest    *chunk.Manifest // pinned in the store
+	buildInputs []*pb.BuildInput
 }
 
 // ReadOutputs stores the declared outputs of a successful task. waitForServers then waits without a
 // timeout until the servers have recorded every output, and returns the task's final exit. It does not
 // use the task's files. If the agent exits first, the next agent process repeats the work.
 //
-// A missing output fails the task. An output that exists but cannot be stored does not. It is
-// retained on the node for a while and listed in UnsavedResults. warn is called while waiting for
-// disk space, and with the progress of a large output.
+// An output that cannot be stored fails the task, and the servers then learn of no output. warn is called
+// while waiting for disk space, and with the progress of a large output.
 func (res *Results) ReadOutputs(ctx context.Context, a *pb.Assignment, warn func(reason string)) (waitForServers func(exec.Exit) exec.Exit) {
-	pending := make([]pendingOutput, len(a.Outputs))
-	for i, out := range a.Outputs {
-		p := &pending[i]
-		p.waitForAck, p.err = res.storeOutput(ctx, a, i, warn)
-		if ctx.Err() != nil {
-			return func(end exec.Exit) exec.Exit { return end }
+	var pending []pendingOutput
+	defer func() {
+		for _, p := range pending {
+			res.manager.Store.Unpin(p.manifest.Digest())
 		}
-		p.path, p.exists = res.findOutput(a, out.GetPath())
+	}()
+	for i, out := range a.Outputs {
+		p, err := res.storeOutput(ctx, a, i, warn)
+		if err != nil {
+			return func(end exec.Exit) exec.Exit { return res.failForOutput(ctx, a, out, err, end) }
+		}
+		pending = append(pending, p)
 	}
-	return func(end exec.Exit) exec.Exit { return res.waitForOutputs(ctx, a, pending, end) }
+	return res.reportOutputs(ctx, a, pending)
 }
 
-func (res *Results) waitForOutputs(ctx context.Context, a *pb.Assignment, pending []pendingOutput, end exec.Exit) exec.Exit {
-	var unstored []string
-	for i, out := range a.Outputs {
-		p := pending[i]
-		if p.err == nil && !p.waitForAck(ctx) {
-			p.err = errOutputCorrupt
+func (res *Results) reportOutputs(ctx context.Context, a *pb.Assignment, pending []pendingOutput) func(exec.Exit) exec.Exit {
+	task := a.GetTask()
+	acks := make([]func(context.Context) bool, len(pending))
+	for i, p := range pending {
+		m := p.manifest
+		key := checkpoint.Key{Artifact: p.spec.GetArtifact(), Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
+		ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles()}
+		ref.SavedMS = res.manager.Now().UnixMilli()
+		if err := res.manager.Store.PutRef(ref); err != nil {
+			return func(end exec.Exit) exec.Exit { return res.failForOutput(ctx, a, p.spec, err, end) }
 		}
-		if ctx.Err() != nil {
-			return end
-		}
-		if p.err == nil {
-			continue
-		}
-		reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(p.err))
-		if _, isWrong := errors.AsType[wrongOutputError](p.err); isWrong || !p.exists {
-			end.State, end.Code, end.Reason = exec.Failed, 1, reason
-			end.OutputMissing = true
-			return end
-		}
-		unstored = append(unstored, reason+"; "+retainUnstoredPath(res.manager, a.GetTask().GetId(), p.path))
+		acks[i] = res.manager.ReportOutput(ref, p.spec.GetTag(), p.buildInputs)
 	}
-	end.UnsavedResults = strings.Join(unstored, "; ")
+	return func(end exec.Exit) exec.Exit {
+		for i, waitForAck := range acks {
+			if !waitForAck(ctx) {
+				return res.failForOutput(ctx, a, pending[i].spec, errOutputCorrupt, end)
+			}
+		}
+		return end
+	}
+}
+
+// failForOutput returns the exit of a task whose output could not be stored.
+func (res *Results) failForOutput(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec, err error, end exec.Exit) exec.Exit {
+	if ctx.Err() != nil {
+		return end
+	}
+	reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(err))
+	return FailWithoutOutput(end, reason)
+}
+
+// FailWithoutOutput returns the exit of a task whose program has succeeded, but whose outputs are not
+// stored. The outputs then count as written files, and the job is not retried.
+func FailWithoutOutput(end exec.Exit, reason string) exec.Exit {
+	end.State = exec.Failed
+	end.Code = 1
+	end.Reason = reason
+	end.OutputMissing = true
 	return end
-}
-
-// findOutput returns the host path of an output, and whether the task has produced the output.
-func (res *Results) findOutput(a *pb.Assignment, name string) (path string, exists bool) {
-	dir, rel := res.locateOutput(a, name)
-	root, err := res.manager.Task(a).Open(dir)
-	if err != nil {
-		return "", false
-	}
-	defer root.Close()
-	_, err = root.Stat(rel)
-	return filepath.Join(dir, rel), !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) && !errors.Is(err, taskfs.ErrHidden)
 }
 
 // errOutputCorrupt indicates that a stored output was found to be corrupt before the servers
 // recorded it.
 var errOutputCorrupt = errors.New("the stored copy was found to be corrupt before the servers recorded it")
 
-// storeOutput adds the task's i-th output to the store, reports it, and returns a function that waits
-// for the acknowledgment.
-func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, i int, warn func(reason string)) (waitForAck func(context.Context) bool, err error) {
-	task, out := a.GetTask(), a.Outputs[i]
-	key := checkpoint.Key{Artifact: out.GetArtifact(), Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
-	dir, rel := res.locateOutput(a, out.GetPath())
+// storeOutput adds the task's i-th output to the store.
+func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, i int, warn func(reason string)) (pendingOutput, error) {
+	p := pendingOutput{spec: a.Outputs[i]}
+	dir, rel := res.locateOutput(a, p.spec.GetPath())
 	root, err := res.manager.Task(a).Open(dir)
 	if err != nil {
-		return nil, err
+		return p, err
 	}
 	defer root.Close()
-	owner := -1
-	if uid, _, err := res.manager.Site().OwnerIDs(a); err == nil {
-		owner = uid
+	linked, err := res.openLinkedRoot(a, root, rel)
+	if err != nil {
+		return p, err
 	}
-	src := chunk.Source{Root: root, Path: rel, OwnerUID: owner, Quiescent: true}
+	defer linked.Close()
+	src := chunk.Source{Root: linked, Path: rel, OwnerUID: -1, Quiescent: true}
 	if res.hasSharedOutputs(a) && dir == res.manager.Site().Workdir(a) { // a tmpfs belongs to one task
 		src.Verify = func() error { return res.checkLease(a, i) }
 		if src.Omit, err = res.selectOmittedFiles(ctx, a, i, root, rel); err != nil {
-			return nil, err
+			return p, err
 		}
 	}
-	if src.RootAlias = res.manager.Site().StableWorkdir(a); taskenv.RunsInContainer(a) {
-		src.RootAlias = cmp.Or(a.GetRole().GetWorkdir(), src.RootAlias)
-	}
+	p.buildInputs = readBuildInputs(root, rel)
+	p.manifest, err = res.addOutput(ctx, p.spec, src, warn)
+	return p, err
+}
+
+// addOutput is like chunk.Store.Add, but waits for disk space.
+func (res *Results) addOutput(ctx context.Context, out *pb.OutputSpec, src chunk.Source, warn func(string)) (*chunk.Manifest, error) {
 	deadline := res.manager.Now().Add(outputSpaceTimeout)
 	for {
 		src.OnCopied = newCopyReporter(out.GetPath(), res.manager.Now, warn)
 		m, err := res.manager.Store.Add(ctx, src)
-		if err == nil {
-			defer res.manager.Store.Unpin(m.Digest())
-			ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: res.manager.Now().UnixMilli()}
-			if err := res.manager.Store.PutRef(ref); err != nil {
-				return nil, err
-			}
-			return res.manager.ReportOutput(ref, out.GetTag(), readBuildInputs(root, rel)), nil
-		}
 		if !errors.Is(err, checkpoint.ErrNoSpace) || res.manager.Now().After(deadline) {
-			return nil, err
+			return m, err
 		}
 		if res.manager.EvictIdleEnvironments() {
 			continue

@@ -35,13 +35,8 @@ const (
 	coarsestFileTime = time.Second
 )
 
-// A wrongOutputError fails a task whose output is not the result of its own run.
-type wrongOutputError string
-
-func (e wrongOutputError) Error() string { return string(e) }
-
 // errOutputNotWritten indicates that a shared output has only the files that the run found there.
-var errOutputNotWritten = wrongOutputError("the run did not create or change any file there; " +
+var errOutputNotWritten = errors.New("the run did not create or change any file there; " +
 	"in a shared working directory, the output of an array's run contains only what that run wrote")
 
 var errOutputTooLarge = fmt.Errorf("a shared output can have at most %d files and %d levels; to give each run its own directory, use --code upload",
@@ -227,7 +222,7 @@ func (s *outputScan) checkRewritten(lost map[pathHash]bool) error {
 		}
 	}
 	if overwritten != "" {
-		return wrongOutputError(fmt.Sprintf("another run has overwritten %q%s", overwritten, rest))
+		return fmt.Errorf("another run has overwritten %q%s", overwritten, rest)
 	}
 	present := pathsOf(s.files)
 	deleted := 0
@@ -237,7 +232,7 @@ func (s *outputScan) checkRewritten(lost map[pathHash]bool) error {
 		}
 	}
 	if deleted > 0 && !s.hasStartedOver(present) {
-		return wrongOutputError(fmt.Sprintf("another run has deleted %d of the files%s", deleted, rest))
+		return fmt.Errorf("another run has deleted %d of the files%s", deleted, rest)
 	}
 	return nil
 }

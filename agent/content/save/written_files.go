@@ -73,12 +73,12 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	lossNotice = joinNotices(lossNotice, packageNotice)
 	omitted, err := res.storeWithinLimits(ctx, a, excluded, packages, saving)
 	// Leftover files would keep the next job with such a request off the node.
-	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && end.UnsavedResults == "" && !codecopy.IsTracked(dir) {
+	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && !end.OutputMissing && !codecopy.IsTracked(dir) {
 		notice = fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
 		return joinNotices(lossNotice, notice)
 	}
 	hasOnlyShards := saves.isPending() && end.State != exec.Succeeded && omitted.Files == 0
-	isScratch := omitted.Bytes > maxBatchBytes || hasOnlyShards && err == nil
+	isScratch := !end.OutputMissing && (omitted.Bytes > maxBatchBytes || hasOnlyShards && err == nil)
 	res.markStored(a, saves, outputs, isScratch)
 	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
 		if err := exec.MarkUnstoredFiles(dir); err != nil {
@@ -115,9 +115,6 @@ func joinNotices(first, second string) string {
 func (res *Results) secureFiles(ctx context.Context, a *pb.Assignment, end exec.Exit, saves *savedPaths, outputs []string) (lost []string, notice string) {
 	task := res.manager.Task(a)
 	dir := task.Site.TaskDir(a.GetTask().GetId())
-	if end.UnsavedResults != "" {
-		outputs = nil
-	}
 	var cause error
 	if saves.memoryLink != "" {
 		if cause = copyMemoryDirToDisk(ctx, task, saves, outputs, end.State == exec.Succeeded); cause != nil {
