@@ -32,6 +32,8 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 	if err := validateAccessKeyRequest(req); err != nil {
 		return nil, err
 	}
+	req = proto.CloneOf(req)
+	req.Queue = queueOfNewKey(caller, req.Queue)
 	if err := authorizeNewKey(caller, req); err != nil {
 		return nil, err
 	}
@@ -72,6 +74,18 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 		resp.Gateways, resp.GatewayCa = status.GetGateways(), status.GetGatewayCa()
 	}
 	return resp, nil
+}
+
+// queueOfNewKey returns the queue for a key whose request names the given queue, or "" for all queues that
+// the caller may use. Only an explicit "/" lets a key reach the whole cluster.
+func queueOfNewKey(caller *auth.Principal, named string) string {
+	switch {
+	case named == access.RootQueue:
+		return ""
+	case named == "" && caller.IsAllowed(access.CallServices, access.RootQueue, "") && !caller.ActsForJob():
+		return state.DefaultQueue
+	}
+	return named
 }
 
 func validateAccessKeyRequest(req *pb.CreateAccessKeyRequest) error {

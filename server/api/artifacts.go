@@ -176,7 +176,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 			}
 		}
 	}
-	scope := req.GetQueue()
+	scope := auth.QueueForNewArtifact(req.GetQueue(), queue)
 	if known != nil {
 		scope = known.Queue
 	}
@@ -275,8 +275,9 @@ func (s *clusterService) hasDiskSpace(n *pb.Node, bytes int64) bool {
 // content, or be allowed to read it.
 func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArtifactRequest) (*pb.PublishArtifactResponse, error) {
 	queue, err := auth.AuthorizeArtifactWrite(ctx, s.b.LocalState(), req.GetName(), req.GetAsQueue())
+	scope := auth.QueueForNewArtifact(req.GetQueue(), queue)
 	if err == nil {
-		err = auth.AuthorizeArtifactScope(ctx, queue, req.GetQueue())
+		err = auth.AuthorizeArtifactScope(ctx, queue, scope)
 	}
 	if err != nil {
 		return nil, err
@@ -291,7 +292,7 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	}
 	before := s.b.LocalState()
 	publish := &pb.PublishArtifact{
-		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: auth.QueueForNewArtifact(ctx, req.Queue, queue),
+		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: scope,
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
 			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}
 	if before.Supports(stateversion.Origins) {

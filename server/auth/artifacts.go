@@ -142,12 +142,14 @@ func AuthorizeArtifactScope(ctx context.Context, queue, scope string) error {
 	return FromContext(ctx).RequirePermission(access.UseData, scope, "")
 }
 
-// QueueForNewArtifact returns the queue that owns a new artifact. If the caller named no queue and
-// lacks access.UseData at the root, the acting queue is used, so a team's uploads are not visible
-// to all users by default.
-func QueueForNewArtifact(ctx context.Context, named, queue string) string {
-	if named == "" && !FromContext(ctx).IsAllowed(access.UseData, access.RootQueue, "") {
+// QueueForNewArtifact returns the queue that owns a new artifact, or "" to share the artifact with all queues.
+// named is the queue of the request, and queue is the queue in which the caller acts.
+func QueueForNewArtifact(named, queue string) string {
+	switch named {
+	case "":
 		return queue
+	case access.RootQueue:
+		return ""
 	}
 	return named
 }

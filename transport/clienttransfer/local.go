@@ -30,14 +30,12 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...)
 }
 
-// PreparePush lists and hashes the files at path for a new version of artifact, skipping files that
-// match the exclude patterns and the temporary files of pulls. It calls read with the number of
-// bytes read since the previous call.
-func PreparePush(ctx context.Context, path, artifact string, exclude []string, read func(bytes int64)) (*chunk.LocalFiles, error) {
-	excluded, err := chunk.NewExcludeFilter(exclude)
-	if err != nil {
-		return nil, invalidArgumentError("%w", err).At("--exclude", 0).Hint("use .gitignore patterns, such as '*.bin', checkpoints/ or /data/raw")
-	}
+// PreparePush lists and hashes the files at path for a new version of artifact. It skips the temporary
+// files of pulls, and the paths for which excluded returns true; excluded may be nil. It calls read with the
+// number of bytes read since the previous call.
+func PreparePush(
+	ctx context.Context, path, artifact string, excluded func(path string, dir bool) bool, read func(bytes int64),
+) (*chunk.LocalFiles, error) {
 	name := contentName(path, artifact)
 	if !utf8.ValidString(name) {
 		return nil, invalidArgumentError("cannot push %q: the name is not valid UTF-8", path).Hint("rename the file or directory; the names inside a directory are not restricted")

@@ -18,9 +18,12 @@ const (
 	maxKeyFileBytes   = 64 << 10 // larger files are never checked
 )
 
-// credentialPatterns match the usual names of files with passwords, tokens and private keys.
-var credentialPatterns = parsePatterns(strings.Join([]string{".env", ".env.*", "*.env", "!*example*", "!*sample*", "!*template*", ".envrc", ".netrc", ".pypirc",
-	".npmrc", ".git-credentials", ".ssh/", ".aws/", ".kube/", ".gnupg/", "id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", "*.p12", "*.pfx", "kaggle.json"}, "\n"), 0, false)
+// CredentialNames lists the usual names of files with passwords, tokens and private keys, as .gitignore patterns.
+var CredentialNames = []string{".env", ".env.*", "*.env", "!*example*", "!*sample*", "!*template*", ".envrc", ".netrc", ".pypirc",
+	".npmrc", ".git-credentials", ".ssh/", ".aws/", ".kube/", ".gnupg/", "id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", "*.p12", "*.pfx",
+	"kaggle.json"}
+
+var credentialPatterns = parsePatterns(strings.Join(CredentialNames, "\n"), 0, false)
 
 // keyFileExtensions are the extensions of files that are credentials if they contain a private key.
 var keyFileExtensions = []string{".pem", ".key", ".json", ""}

@@ -1,8 +1,10 @@
 package tenants
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,7 +18,6 @@ import (
 func startNewCluster(t *testing.T, config rig.Config) *tenantCluster {
 	config.Dir = traversableTempDir(t)
 	config.Servers = 1
-	config.Agents = 1
 	config.NoSharedDir = true
 	c := &tenantCluster{users: map[string]*loggedInUser{}, Cluster: fixture.Start(t, config)}
 	c.admin = pb.NewClusterServiceClient(c.dialServer(c.ClientDir()))
@@ -26,7 +27,7 @@ func startNewCluster(t *testing.T, config rig.Config) *tenantCluster {
 }
 
 func agentFlags(flags ...string) rig.Config {
-	return rig.Config{AgentArgs: func(int) []string { return flags }}
+	return rig.Config{Agents: 1, AgentArgs: func(int) []string { return flags }}
 }
 
 func (c *tenantCluster) restartAgent(flags ...string) {
@@ -82,20 +83,17 @@ func TestNodeThatCannotIsolateRunsOnlyTrustedQueues(t *testing.T) {
 func TestAgentWithoutRootRunsOnlyOperatorsAndTrustedQueues(t *testing.T) {
 	skipUnlessSlowAndRoot(t)
 	c := startNewCluster(t, rig.Config{})
-	c.Agents[0].Stop(time.Minute)
 	c.Must(os.Chmod(c.Dir, 0o777))
 	c.AgentPrefix = []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "env", "HOME=" + c.Dir}
 	c.CopyBinaries = true // the agent's user may be unable to reach the original
-	agent, err := c.AddAgent(c.Ctx, 1)
+	_, err := c.AddAgent(c.Ctx, 0)
 	c.Must(err)
-	c.mustRunCLI(nil, "nodes", "rm", "agent1", "--force")
 	c.addUser("rita", "member", "red")
 	rita, admin := c.users["rita"], &loggedInUser{api: c.admin}
 	c.waitForLogAs(admin, c.submitJob(admin, c.shellJobSpec("own", "red", "echo done")), "done")
 	job := c.submitPendingJob(rita, "red", "the agent runs as root")
 
-	agent.Stop(time.Minute)
-	c.Must(agent.StartWith("--trust-queue", "red"))
+	c.restartAgent("--trust-queue", "red")
 	c.waitForLogAs(rita, job, "done")
 }
 
@@ -119,9 +117,38 @@ func TestViewerReadsNoSecretInLogOrCommand(t *testing.T) {
 	c.checkCLIOutput(rita, 0, "value-of-the-token", "run", "--follow", "--queue", "red", "--code", "shared", "--workdir", "/",
 		"--secret", "A=token:env:show", "--", "printenv", "A")
 	c.checkCLIOutput(rita, 0, "engine-key", "ps", "train", "-o", "json")
-	for _, args := range [][]string{{"ps", "train", "-o", "json"}, {"ps", "-a", "--all-users", "-o", "json"}} {
+	for _, args := range [][]string{{"ps", "train", "-o", "json"}, {"ps", "-a", "-o", "json"}} {
 		if out := c.mustRunCLI(vera, args...); strings.Contains(out, "engine-key") || !strings.Contains(out, "[hidden]") {
 			t.Errorf("llmos %v printed for a viewer:\n%s\nwant [hidden] instead of the key", args, out)
 		}
 	}
+}
+
+func TestAdministratorsPushAndKeyBelongToOneQueue(t *testing.T) {
+	c := startNewCluster(t, agentFlags())
+	c.addUser("rita", "member", "red")
+	rita := c.users["rita"]
+	dir := filepath.Join(t.TempDir(), "data")
+	c.Must(os.MkdirAll(filepath.Join(dir, ".ssh"), 0o700))
+	for _, name := range []string{"train.csv", ".env", ".env.example", "cartpole.env", ".ssh/config"} {
+		c.Must(os.WriteFile(filepath.Join(dir, name), []byte(name), 0o600))
+	}
+	c.checkCLIOutput(nil, 0, "credentials: .env, .ssh, cartpole.env;", "data", "push", dir, "private")
+	c.checkCLIOutput(rita, 3, "there is no artifact", "data", "pull", "private", t.TempDir())
+	for range 2 { // the second push finds the artifact with the same sharing setting
+		c.mustRunCLI(nil, "data", "push", dir, "public", "--queue", "/", "--exclude", "!cartpole.env")
+	}
+	pulled := t.TempDir()
+	c.mustRunCLI(rita, "data", "pull", "public", pulled)
+	names, err := fs.Glob(os.DirFS(filepath.Join(pulled, "data")), "*")
+	if want := []string{".env.example", "cartpole.env", "train.csv"}; err != nil || !slices.Equal(names, want) {
+		t.Errorf("the artifact has the files %q (error: %v), want %q", names, err, want)
+	}
+	c.checkCLIOutput(nil, 0, "services in queue default", "key", "create", "--name", "first")
+	c.checkCLIOutput(nil, 0, "all services", "key", "create", "--name", "second", "--queue", "/")
+
+	c.mustRunCLI(nil, "context", "queue", "red")
+	c.mustRunCLI(nil, "data", "push", dir, "for-red")
+	c.mustRunCLI(rita, "data", "pull", "for-red", t.TempDir())
+	c.checkCLIOutput(nil, 0, "services in queue red", "key", "create", "--name", "third")
 }

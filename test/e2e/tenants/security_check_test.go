@@ -38,7 +38,7 @@ func startInsecureCluster(t *testing.T) *tenantCluster {
 	c.mustRunCLI(nil, "config", "set", "security.multi_team=off")
 	c.addUser("rita", "member", "red")
 	c.addUser("bea", "member", "blue")
-	c.mustRunCLI(nil, "key", "create", "--name", "everything")
+	c.mustRunCLI(nil, "key", "create", "--name", "everything", "--queue", "/")
 	c.mustRunCLI(nil, "token", "create", "--role", "agent", "--reusable")
 	return c
 }

@@ -28,8 +28,8 @@ A job file declares the artifacts that the job reads and creates:
   inputs: [llama:v3, {artifact: corpus, shard: by-rank}]   # in $LLMOS_INPUTS/llama and $LLMOS_INPUTS/corpus
   outputs: [{path: out, artifact: my-model}]
 
-If you push an artifact with --queue, only jobs in that queue and its child queues can use the
-artifact.`
+An artifact belongs to a queue. Only jobs in that queue and its child queues can use the artifact,
+unless you share it.`
 
 // DataCommand returns the command llmos data.
 func DataCommand(a *clibase.App) *cobra.Command {
@@ -184,6 +184,9 @@ versions of the artifact.`,
 		Example: "  llmos data share my-model\n  llmos data share my-model --queue vision",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			done := "and all other versions are now available to all jobs"
+			if queue == "/" {
+				queue = ""
+			}
 			if queue != "" {
 				done = "and all other versions are now restricted to jobs in queue " + queue
 			}

@@ -77,7 +77,8 @@ func pullArrayOutput(ctx context.Context, a *clibase.App, output arrayoutput.Out
 		return err
 	}
 	if conflicts := p.merger.Conflicts.Describe(); conflicts != "" {
-		a.Eprintf("warning: %s; to get a directory for each index, add --by-index\n", clibase.SanitizeLine(conflicts))
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the download is incomplete: several indices wrote %s", conflicts).
+			Hint("to get a directory for each index, add --by-index")
 	}
 	if missing != "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s", missing, newest.ArrayPart.Array).

@@ -2,6 +2,7 @@ package datacmd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/fsm/access"
 	"llmos/proto/fault"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
@@ -89,7 +91,7 @@ func checkArtifactQueue(ctx context.Context, s *clibase.Session, timeout time.Du
 	}
 	// After any other error, the artifact is new or the servers reject the new version.
 	for _, view := range list.GetArtifacts() {
-		if view.GetArtifact().GetQueue() != queue {
+		if cmp.Or(view.GetArtifact().GetQueue(), access.RootQueue) != queue {
 			return clibase.InvalidInputf("--queue applies only to a new artifact, and %s exists with another sharing setting", name).
 				Hint("omit --queue, or first run: llmos data share %s --queue %s", name, queue)
 		}

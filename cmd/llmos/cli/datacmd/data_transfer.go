@@ -50,7 +50,8 @@ func dataPushCommand(a *clibase.App) *cobra.Command {
 that has free disk space, and then replicates the files to a second node.
 
 The upload skips files that the cluster already has, and follows symbolic links. To resume an
-interrupted upload, run the same command again.
+interrupted upload, run the same command again. The upload omits credentials such as .env and .ssh,
+and names them. To include such a file, use --exclude '!NAME'.
 
 With --from, you omit PATH, and a node downloads the data directly from one of these sources:
   https://HOST/FILE                               a single file, over HTTP or HTTPS
@@ -82,7 +83,8 @@ a cluster operator, the S3 objects must be public.`,
 	c.AddFlags(cmd)
 	f.AddFlag(cmd)
 	p.addFlag(cmd)
-	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: all jobs if you are a member of the whole cluster, otherwise the queue that you act in)")
+	cmd.Flags().StringVar(&p.queue, "queue", "",
+		"give a new artifact to `QUEUE` and its child queues; / shares it with all queues (default: your default queue)")
 	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS, S3 or Hugging Face `URL` instead of uploading local files")
 	cmd.Flags().StringVar(&p.secret, "secret", "", "with --from hf://..., authenticate with the access token in the secret `NAME`")
 	cmd.Flags().Var(&p.sha256, "sha256", "push a single local or downloaded file only if the file has this SHA-256 `CHECKSUM`")
@@ -114,6 +116,9 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	bar := NewTransferProgressBar(a)
 	defer bar.Clear()
 	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueueFlag.Queue, Queue: p.queue, Copies: p.replicaCount}
+	if req.Queue == "" && req.AsQueue == "" {
+		req.Queue = s.ContextQueue()
+	}
 	if p.sourceURL != "" {
 		err = importArtifactFromURL(ctx, a, s, p, req, bar)
 	} else {
@@ -138,10 +143,16 @@ func uploadLocalFiles(ctx context.Context, a *clibase.App, s *clibase.Session, p
 		return err
 	}
 	path = filepath.Clean(path)
-	files, err := clienttransfer.PreparePush(ctx, path, req.Name, p.exclude, bar.ReadCounter())
+	filter, err := newPushFilter(p.exclude)
 	if err != nil {
 		return err
 	}
+	files, err := clienttransfer.PreparePush(ctx, path, req.Name, filter.omits, bar.ReadCounter())
+	if err != nil {
+		return err
+	}
+	bar.Clear()
+	filter.reportCredentials(a)
 	if err := rejectExcludedFile(path, files, p.exclude); err != nil {
 		return err
 	}

@@ -169,7 +169,9 @@ func (k *batchKeySource) createKey(ctx context.Context) error {
 	k.revokeCreatedKey()
 	ctx, cancel := context.WithTimeout(ctx, k.timeout)
 	defer cancel()
-	made, err := k.session.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Name: clibase.TruncateText("batch "+clibase.NewRequestID()[:8]+" "+clibase.SanitizeLine(k.name), 40), TtlMs: batchKeyTTL.Milliseconds()})
+	name := clibase.TruncateText("batch "+clibase.NewRequestID()[:8]+" "+clibase.SanitizeLine(k.name), 40)
+	// The batch can name a service of any queue.
+	made, err := k.session.CreateAccessKey(ctx, &pb.CreateAccessKeyRequest{Name: name, Queue: "/", TtlMs: batchKeyTTL.Milliseconds()})
 	if err != nil {
 		return fault.From(err)
 	}
