@@ -147,6 +147,7 @@ func (r taskRunner) waitUntilBlocked(ctx context.Context, paths []string, needsP
 type resultWait struct {
 	isStopped    atomic.Bool // set by the supervisor
 	blockedSince time.Time
+	merge        chan *pb.OutputMerge // see updateOutputMerges
 }
 
 // watchTaskPaths periodically reports the file systems on which the live tasks may be blocked.

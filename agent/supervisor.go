@@ -252,6 +252,7 @@ func (sup *supervisor) applyDesiredState(d *pb.Desired) {
 			sup.toForget[id] = true
 		}
 	}
+	sup.updateOutputMerges()
 	sup.index = max(sup.index, d.GetIndex())
 	sup.seenIndex.Store(sup.index)
 }

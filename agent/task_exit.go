@@ -145,15 +145,19 @@ func (e *taskExit) addFirewallDiagnosis(ctx context.Context) {
 func (e *taskExit) saveOutputs(ctx context.Context) {
 	a := e.assignment
 	raised := e.exit.State == exec.Failed && e.exit.StartedMS > 0 && taskconventions.IsPythonFunction(a.GetRole().GetCommand())
-	if e.exit.State != exec.Succeeded && !raised || len(a.GetOutputs()) == 0 {
+	if e.exit.State != exec.Succeeded && !raised || len(a.GetOutputs())+len(a.GetOutputParts()) == 0 {
 		return
 	}
 	e.post(taskSavingEvent{e.taskID()})
+	parts, ok := e.waitForOutputParts(ctx)
+	if !ok {
+		return
+	}
 	stored := e.exit
 	var isRead atomic.Bool
 	warn := func(reason string) { e.post(taskWarningEvent{a.GetTask().GetId(), reason}) }
 	err := e.readResults(ctx, a, func() bool { return !isRead.Load() }, func(ctx context.Context) {
-		waitForServers := e.results.ReadOutputs(ctx, a, warn)
+		waitForServers := e.results.ReadOutputs(ctx, a, parts, warn)
 		isRead.Store(true)
 		stored = waitForServers(stored)
 	})

@@ -30,6 +30,7 @@ var startStages = []startStage{
 		(*taskStart).recordEarlierFiles,
 		(*taskStart).openVolumes,
 		(*taskStart).stageContent,
+		(*taskStart).recordInitialOutputs,
 		(*taskStart).injectSecrets,
 		(*taskStart).checkPorts,
 		(*taskStart).expandEnvReferences,

@@ -45,6 +45,10 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next.ArrayPart = nil
 	next.SitePart = nil
 	if input.JobId != "" && a.isWrittenFilesArtifact(input.Artifact) {
+		if a.isOutputPart(c.NodeId, next) {
+			a.publishOutputPart(next)
+			return nil
+		}
 		return a.publishWrittenFiles(c.NodeId, next)
 	}
 	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -169,6 +170,7 @@ type upstreamVersion struct {
 	ref     *pb.ArtifactRef
 	isArray bool // the version stands for the output of a whole array
 	// Several arrays or indices have published the artifact, and the input has the output of only one.
+	// Set only before stateversion.CompleteOutputs.
 	omitsArrays bool
 }
 
@@ -239,6 +241,7 @@ func (a *applier) bindUpstreamInputs(job *pb.Job, outputs outputIndex) *pb.Fault
 // if no dependency writes the input any more, as after a change of the dependencies.
 func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs outputIndex) (upstreamVersion, *pb.Fault) {
 	var found upstreamVersion
+	var published []*pb.ArtifactVersion
 	producerID := ""
 	for _, d := range job.Spec.After {
 		name, id := a.upstreamOutputName(d, ref, job.ArrayIndex), d.Job
@@ -260,6 +263,9 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 		version := cmp.Or(part, outputs.newestVersion(a, name, producerID))
 		isOtherOutput := found.ref != nil && version > 0 && version != found.ref.Version
 		found.omitsArrays = found.omitsArrays || isOtherOutput && arrayoutput.HasSeveralParts(a.txn.ArtifactVersion(name, version))
+		if v := a.txn.ArtifactVersion(name, version); v != nil {
+			published = append(published, v)
+		}
 		if version > found.ref.GetVersion() {
 			found.ref = &pb.ArtifactRef{Name: name, Version: version}
 			found.isArray = part > 0
@@ -271,6 +277,37 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 	case found.ref == nil:
 		return upstreamVersion{}, conflictError(fmt.Sprintf("run %s again, or name an existing version, such as %s@1", producerID, ref.Name),
 			"input %s is missing: job %s did not publish it, or its version was deleted", ref.Name, producerID)
+	case a.txn.Supports(stateversion.CompleteOutputs):
+		found.omitsArrays = false
+		if f := a.checkNoOutputIsOmitted(a.txn.ArtifactVersion(found.ref.Name, found.ref.Version), published); f != nil {
+			return upstreamVersion{}, f
+		}
 	}
 	return found, nil
+}
+
+// checkNoOutputIsOmitted returns an error unless the selected version replaces every version that the
+// dependencies have published. A version replaces an identical version, and the versions up to the one that
+// its job has read.
+func (a *applier) checkNoOutputIsOmitted(selected *pb.ArtifactVersion, published []*pb.ArtifactVersion) *pb.Fault {
+	var newestRead uint64
+	for in := range state.JobInputs(a.txn.Job(selected.JobId).GetSpec()) {
+		if in.Artifact.GetName() == selected.Artifact {
+			newestRead = max(newestRead, in.Artifact.Version)
+		}
+	}
+	for _, v := range published {
+		hasParts := arrayoutput.HasSeveralParts(v) || arrayoutput.HasSeveralParts(selected)
+		isSame := v.Version == selected.Version || !hasParts && bytes.Equal(v.ManifestSha256, selected.ManifestSha256)
+		if isSame || v.Version <= newestRead {
+			continue
+		}
+		hint := "give each dependency's output its own artifact name, and add an input for each"
+		if hasParts && arrayoutput.ID(v) == arrayoutput.ID(selected) {
+			hint = "depend only on the whole array, and set the input's layout"
+		}
+		return conflictError(hint, "input %s would omit the output of job %s, because job %s published the same artifact",
+			selected.Artifact, v.JobId, selected.JobId)
+	}
+	return nil
 }

@@ -70,15 +70,30 @@ func (mgr *Manager) stageArrayInput(ctx context.Context, a *pb.Assignment, in *p
 	if err != nil {
 		return "", err
 	}
+	if err := x.checkConflicts(); err != nil {
+		return "", err
+	}
 	if err := x.stage(ctx, files, s); err != nil {
 		return "", err
 	}
-	if conflicts := x.merger.Conflicts.Describe(); conflicts != "" {
-		warning = fmt.Sprintf("in input %s, %s; to get a directory for each index, set layout: by-index in the input", output.Artifact, conflicts)
-	} else if in.GetParts() > 1 && !x.merger.ByIndex && slices.ContainsFunc(files, func(f arraymerge.File) bool { return f.Path == "" }) {
+	if err := x.checkConflicts(); err != nil { // only the staged files show the conflicts of packed content
+		return "", err
+	}
+	hasPacks := slices.ContainsFunc(files, func(f arraymerge.File) bool { return f.Path == "" })
+	if in.GetParts() > 1 && !x.merger.ByIndex && hasPacks {
 		warning = fmt.Sprintf("input %s has outputs with symbolic links or very many files, so a path that several indices wrote can reach several tasks", output.Artifact)
 	}
 	return warning, nil
+}
+
+// checkConflicts returns an error if the task would lack a file of some index.
+func (x *arrayInput) checkConflicts() error {
+	conflicts := x.merger.Conflicts.Describe()
+	if conflicts == "" {
+		return nil
+	}
+	return fmt.Errorf("in input %s, several indices wrote %s; to get a directory for each index, set layout: by-index in the input",
+		x.output.Artifact, conflicts)
 }
 
 // forEachPart calls do for the input of each part, until a call fails.

@@ -215,7 +215,7 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 		spec.CheckpointDir = ""
 		return nil
 	}
-	for _, out := range a.GetOutputs() {
+	for _, out := range slices.Concat(a.GetOutputs(), a.GetOutputParts()) {
 		spec.Results = append(spec.Results, out.GetPath())
 	}
 	return nil

@@ -31,6 +31,9 @@ func Needs(a *pb.Assignment) []Ref {
 			add(arrayoutput.Holding(output, part), ArtifactVersion)
 		}
 	}
+	for _, part := range a.GetOutputMerge().GetParts() {
+		add(part.Content, WrittenFiles)
+	}
 	for _, v := range a.GetVolumes() {
 		add(v.Content, ArtifactVersion)
 	}

@@ -84,6 +84,8 @@ type agentTask struct {
 	sentWeights   weightSerials     // zero unless the task has weights
 	early         *earlyWeights     // files that the task may fetch before its next weights; can be nil
 
+	sentMerge mergePhase // phase of Assignment.output_merge last sent
+
 	sentPeerHosts  []string // value of Assignment.peer_hosts last sent
 	needsPeerCheck bool     // sentPeerHosts may be out of date
 
@@ -318,7 +320,7 @@ func (c *Controller) sendChangedAssignments(s *session) int {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
 			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) ||
-			k.early.isUnsent() || c.checkPeerHosts(s, k, t) {
+			k.early.isUnsent() || c.hasNewMergePhase(k, t) || c.checkPeerHosts(s, k, t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -402,6 +404,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.SpareOf = owner.JobID
 			a.Outputs = nil // a spare never publishes the gang's outputs
 		}
+		c.assignOutputMerge(k, a, j)
 		a.Volumes = c.assignedVolumes(t, a.Role)
 		c.assignWrittenFiles(a, j)
 		a.AutoMetrics = autoMetricsMode(c.st, j.GetSpec())

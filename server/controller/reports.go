@@ -214,6 +214,7 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 				l.add(rejectedSaveReport(e.node, r.Checkpoint, fault))
 			}
 		}
+		c.wakeOutputMergers(e.reports, l.appliedIndex)
 		s := c.sessions[e.node]
 		if s == nil {
 			continue

@@ -144,13 +144,17 @@ func (d *decoder) decodeOutputs(n *yamlNode, field string, r *pb.RoleSpec) {
 			return
 		}
 		d.decodeMapping(n, at+".", []fieldRule{{"path", d.stringReader(&out.Path)}, {"artifact", d.stringReader(&out.Artifact)}, {"tag", d.stringReader(&out.Tag)},
-			{"ranks", d.enumReader(&ranks, "first", "each")}, {"copies", d.enumReader(&copies, "together", "each")}, {"size", d.quantityReader(&out.SizeBytes, ParseBytes)},
+			{"ranks", d.enumReader(&ranks, "all", "first", "each")}, {"copies", d.enumReader(&copies, "together", "each")},
+			{"size", d.quantityReader(&out.SizeBytes, ParseBytes)},
 			{"keep", d.quantityReader(&out.KeepMs, ParseDuration)}})
 		out.ByCopy = copies == "each"
 		if name, tag, tagged := strings.Cut(out.Artifact, ":"); tagged && out.Tag == "" {
 			out.Artifact, out.Tag = name, tag
 		}
-		if ranks == "each" {
+		switch ranks {
+		case "first":
+			out.Ranks = pb.OutputRanks_OUTPUT_RANKS_FIRST
+		case "each":
 			out.Ranks = pb.OutputRanks_OUTPUT_RANKS_EACH
 		}
 	})

@@ -92,7 +92,7 @@ func canonicalizeRole(r *pb.RoleSpec) {
 		}
 	}
 	for _, out := range r.Outputs {
-		if out.Ranks != pb.OutputRanks_OUTPUT_RANKS_EACH {
+		if out.Ranks != pb.OutputRanks_OUTPUT_RANKS_FIRST && out.Ranks != pb.OutputRanks_OUTPUT_RANKS_EACH {
 			out.Ranks = 0
 		}
 	}
@@ -331,7 +331,10 @@ func outputMapping(out *pb.OutputSpec) (m yamlMapping) {
 	m.text("path", out.Path)
 	m.text("artifact", out.Artifact)
 	m.text("tag", out.Tag)
-	if out.Ranks == pb.OutputRanks_OUTPUT_RANKS_EACH {
+	switch out.Ranks {
+	case pb.OutputRanks_OUTPUT_RANKS_FIRST:
+		m.text("ranks", "first")
+	case pb.OutputRanks_OUTPUT_RANKS_EACH:
 		m.text("ranks", "each")
 	}
 	if out.ByCopy {

@@ -94,15 +94,13 @@ outputs: [{path: out, artifact: tokens}]
 	if got := inputsRead(t, c, "whole"); got != all {
 		t.Errorf("the rerun read %s, want %s", got, all)
 	}
-	mustRun(t, c, "run", "--wait", train("name: later\ninputs: [tokens]"))
-	if got, want := inputsRead(t, c, "later"), "data/0=0new data/1=1 data/2=2 vocab=vnew"; got != want {
-		t.Errorf("the later job read %s, want %s", got, want)
+	runCLI(t, c, "run", "--wait", train("name: later\ninputs: [tokens]"))
+	const conflict = `several indices wrote 1 path with different content, such as "vocab"; to get a directory for each index, set layout`
+	if r := runCLI(t, c, "why", "later"); !strings.Contains(r.stdout, conflict) || runCLI(t, c, "wait", "later").code == 0 {
+		t.Errorf("llmos why: %v, want a failed job with %q", r, conflict)
 	}
-	const warning = `several indices wrote 1 path with different content, such as "vocab"`
-	for _, args := range [][]string{{"logs", "later"}, {"why", "later"}, {"data", "pull", "tokens", t.TempDir()}} {
-		if r := runCLI(t, c, args...); r.code != 0 || !strings.Contains(r.stdout+r.stderr, warning) {
-			t.Errorf("llmos %s: %v, want a warning with %q", args[0], r, warning)
-		}
+	if r := runCLI(t, c, "data", "pull", "tokens", t.TempDir()); r.code != 6 || !strings.Contains(r.stderr, "add --by-index") {
+		t.Errorf("llmos data pull: %v, want exit code 6 and a hint", r)
 	}
 }
 

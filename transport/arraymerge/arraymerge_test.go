@@ -79,7 +79,7 @@ func TestPlanHasEachPathOnceFromTheNewestPart(t *testing.T) {
 	if want := map[string]int{"a/0": 0, "a/1": 1, "same": 1, "differs": 1, "type": 1}; !maps.Equal(got, want) {
 		t.Errorf("Plan() takes the files from the parts %v, want %v", got, want)
 	}
-	const want = `several indices wrote 2 paths with different content, such as "differs", and only the newest file is kept`
+	const want = `2 paths with different content, such as "differs"`
 	if got := m.Conflicts.Describe(); got != want {
 		t.Errorf("Describe() = %q, want %q", got, want)
 	}

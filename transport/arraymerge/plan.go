@@ -1,5 +1,5 @@
-// Package arraymerge combines the outputs of an array's indices in one directory. Of several files with one
-// path, the file of the newest version stays. Agents use the package for inputs, and the CLI for downloads.
+// Package arraymerge combines the outputs of an array's indices, or of a role's tasks, in one directory. Of
+// several files with one path, the file of the newest version stays, and the caller learns of the conflict.
 package arraymerge
 
 import (
@@ -44,13 +44,12 @@ func (c *Conflicts) add(name string) {
 	c.paths[name] = true
 }
 
-// Describe returns a sentence for a warning, or "" if there are no conflicts.
+// Describe names the conflicting paths for a message, or returns "" if there are no conflicts.
 func (c *Conflicts) Describe() string {
 	if len(c.paths) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("several indices wrote %s with different content, such as %q, and only the newest file is kept",
-		humanize.Plural(len(c.paths), "path"), c.example)
+	return fmt.Sprintf("%s with different content, such as %q", humanize.Plural(len(c.paths), "path"), c.example)
 }
 
 // Merger combines parts.

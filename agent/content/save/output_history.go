@@ -28,7 +28,8 @@ const (
 
 // outputHistory is the state of an output when a task last started.
 type outputHistory struct {
-	Writer string `json:"writer"` // see writerID
+	Writer  string `json:"writer"`            // see writerID
+	Attempt string `json:"attempt,omitempty"` // see isClaimedByAttempt
 	// Files has the concatenated fingerprints of the files that each job wrote. The key "" has the
 	// files of unknown origin.
 	Files map[string][]byte `json:"files"`
@@ -160,12 +161,24 @@ func (h outputHistory) lostFilesOfWriter() (list []byte) {
 // writerID returns the ID under which a task's files are recorded. The rerun of an array's index has the
 // ID of that index's first job, because a script can skip the files that it has already written.
 func writerID(a *pb.Assignment) (id string, isRerun bool) {
-	for _, out := range a.GetOutputs() {
+	for _, out := range slices.Concat(a.GetOutputs(), a.GetOutputParts()) {
 		if out.Completes != "" {
 			return hashName(fmt.Sprintf("%s_%d", out.Completes, a.GetArrayIndex())), true
 		}
 	}
 	return hashName(a.GetTask().GetJobId()), false
+}
+
+// isClaimedByAttempt reports whether a task of the attempt has started to write the output in this
+// directory. Only the first task claims a merged output, so that task then reads the same files.
+func isClaimedByAttempt(a *pb.Assignment, root *taskfs.Dir, output string) bool {
+	job, _ := writerID(a)
+	history := readHistory(root, resolveOutput(root, output))
+	return history.Writer == job && history.Attempt == attemptID(a)
+}
+
+func attemptID(a *pb.Assignment) string {
+	return hashName(fmt.Sprintln(leaseHolder(a), a.GetTask().GetEpoch()))
 }
 
 // filesOfOthers returns the concatenated fingerprints of the files that the writer did not write.

@@ -33,6 +33,7 @@ const (
 	outputSpaceTimeout    = 10 * time.Minute // how long to wait for disk space to store an output
 	outputSpaceRetryDelay = 10 * time.Second
 	outputReportInterval  = 3 * time.Second // between reports of the progress of one output
+	maxOutputFiles        = 1 << 20         // the servers reject a version with more files
 )
 
 // pendingOutput is an output that the servers have not recorded yet.
@@ -46,9 +47,12 @@ type pendingOutput struct {
 // timeout until the servers have recorded every output, and returns the task's final exit. It does not
 // use the task's files. If the agent exits first, the next agent process repeats the work.
 //
-// An output that cannot be stored fails the task, and the servers then learn of no output. warn is called
-// while waiting for disk space, and with the progress of a large output.
-func (res *Results) ReadOutputs(ctx context.Context, a *pb.Assignment, warn func(reason string)) (waitForServers func(exec.Exit) exec.Exit) {
+// An output that cannot be stored fails the task, and the servers then learn of no output. parts are
+// the files of the role's other tasks. warn is called while waiting for disk space, and with the progress
+// of a large output.
+func (res *Results) ReadOutputs(
+	ctx context.Context, a *pb.Assignment, parts []*pb.OutputPart, warn func(reason string),
+) (waitForServers func(exec.Exit) exec.Exit) {
 	var pending []pendingOutput
 	defer func() {
 		for _, p := range pending {
@@ -56,11 +60,20 @@ func (res *Results) ReadOutputs(ctx context.Context, a *pb.Assignment, warn func
 		}
 	}()
 	for i, out := range a.Outputs {
-		p, err := res.storeOutput(ctx, a, i, warn)
+		p, err := res.storeMergedOutput(ctx, a, i, parts, warn)
 		if err != nil {
 			return func(end exec.Exit) exec.Exit { return res.failForOutput(ctx, a, out, err, end) }
 		}
 		pending = append(pending, p)
+	}
+	for _, out := range a.OutputParts {
+		m, err := res.storePart(ctx, a, out, warn)
+		if err != nil {
+			return func(end exec.Exit) exec.Exit { return res.failForOutput(ctx, a, out, err, end) }
+		}
+		if m != nil {
+			pending = append(pending, pendingOutput{spec: out, manifest: m})
+		}
 	}
 	return res.reportOutputs(ctx, a, pending)
 }
@@ -93,8 +106,12 @@ func (res *Results) failForOutput(ctx context.Context, a *pb.Assignment, out *pb
 	if ctx.Err() != nil {
 		return end
 	}
-	reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(err))
-	return FailWithoutOutput(end, reason)
+	what := out.GetPath()
+	if !slices.Contains(a.OutputParts, out) {
+		what += " as artifact " + out.GetArtifact()
+	}
+	_, end.Blameless = errors.AsType[lostPartError](err)
+	return FailWithoutOutput(end, fmt.Sprintf("cannot store output %s: %s", what, rejectionReason(err)))
 }
 
 // FailWithoutOutput returns the exit of a task whose program has succeeded, but whose outputs are not
@@ -111,38 +128,73 @@ func FailWithoutOutput(end exec.Exit, reason string) exec.Exit {
 // recorded it.
 var errOutputCorrupt = errors.New("the stored copy was found to be corrupt before the servers recorded it")
 
-// storeOutput adds the task's i-th output to the store.
+// outputSource is an open output.
+type outputSource struct {
+	chunk.Source
+	base        *taskfs.Dir
+	linked      *linkedRoot
+	isInHostDir bool // other tasks can have the same directory
+}
+
+func (res *Results) openOutput(a *pb.Assignment, out *pb.OutputSpec) (*outputSource, error) {
+	site := res.manager.Site()
+	dir, rel := res.locateOutput(a, out.GetPath())
+	base, err := res.manager.Task(a).Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	linked, err := res.openLinkedRoot(a, base, rel)
+	if err != nil {
+		_ = base.Close() // nothing was written
+		return nil, err
+	}
+	src := &outputSource{Source: chunk.Source{Root: linked, Path: rel, OwnerUID: -1, Quiescent: true}, base: base, linked: linked}
+	src.isInHostDir = dir == site.Workdir(a) && dir != exec.HomeDir(site.TaskDir(a.GetTask().GetId()))
+	return src, nil
+}
+
+func (s *outputSource) close() {
+	s.linked.Close()
+	_ = s.base.Close() // nothing was written
+}
+
+// storeOutput adds the task's own files of its i-th output to the store.
 func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, i int, warn func(reason string)) (pendingOutput, error) {
 	p := pendingOutput{spec: a.Outputs[i]}
-	dir, rel := res.locateOutput(a, p.spec.GetPath())
-	root, err := res.manager.Task(a).Open(dir)
+	src, err := res.openOutput(a, p.spec)
 	if err != nil {
 		return p, err
 	}
-	defer root.Close()
-	linked, err := res.openLinkedRoot(a, root, rel)
-	if err != nil {
-		return p, err
-	}
-	defer linked.Close()
-	src := chunk.Source{Root: linked, Path: rel, OwnerUID: -1, Quiescent: true}
-	if res.hasSharedOutputs(a) && dir == res.manager.Site().Workdir(a) { // a tmpfs belongs to one task
+	defer src.close()
+	if src.isInHostDir {
 		src.Verify = func() error { return res.checkLease(a, i) }
-		if src.Omit, err = res.selectOmittedFiles(ctx, a, i, root, rel); err != nil {
+		if src.Omit, err = res.selectOmittedFiles(ctx, a, i, src.base, src.Path); err != nil {
 			return p, err
 		}
 	}
-	p.buildInputs = readBuildInputs(root, rel)
-	p.manifest, err = res.addOutput(ctx, p.spec, src, warn)
+	p.buildInputs = readBuildInputs(src.base, src.Path)
+	p.manifest, err = res.addOutput(ctx, p.spec, src.Source, warn)
 	return p, err
 }
 
-// addOutput is like chunk.Store.Add, but waits for disk space.
 func (res *Results) addOutput(ctx context.Context, out *pb.OutputSpec, src chunk.Source, warn func(string)) (*chunk.Manifest, error) {
+	return res.waitForSpace(ctx, out, warn, func() (*chunk.Manifest, error) {
+		src.OnCopied = newCopyReporter(out.GetPath(), res.manager.Now, warn)
+		return res.manager.Store.Add(ctx, src)
+	})
+}
+
+// waitForSpace repeats add while the store lacks disk space.
+func (res *Results) waitForSpace(
+	ctx context.Context, out *pb.OutputSpec, warn func(string), add func() (*chunk.Manifest, error),
+) (*chunk.Manifest, error) {
 	deadline := res.manager.Now().Add(outputSpaceTimeout)
 	for {
-		src.OnCopied = newCopyReporter(out.GetPath(), res.manager.Now, warn)
-		m, err := res.manager.Store.Add(ctx, src)
+		m, err := add()
+		if err == nil && m.NumFiles() > maxOutputFiles {
+			res.manager.Store.Unpin(m.Digest())
+			return nil, fmt.Errorf("the output has %d files, and the limit is %d; put small files into archives", m.NumFiles(), maxOutputFiles)
+		}
 		if !errors.Is(err, checkpoint.ErrNoSpace) || res.manager.Now().After(deadline) {
 			return m, err
 		}

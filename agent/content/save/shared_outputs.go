@@ -106,6 +106,7 @@ func (res *Results) recordOutput(ctx context.Context, a *pb.Assignment, root *ta
 		res.manager.Log().Warn("failed to update the history of an overlapping output", "task", task.GetId(), "output", output, "error", err)
 	}
 	history := readHistory(root, output).startTask(a, scan.files)
+	history.Attempt = attemptID(a)
 	if err := history.write(root, output); err != nil {
 		res.manager.Log().Warn("failed to record which runs wrote a shared output", "task", task.GetId(), "output", output, "error", err)
 		if task.GetEpoch() > 1 { // any file could be from an earlier attempt, so the output keeps all

@@ -62,7 +62,7 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	outputs := storedOutputPaths(a, end)
 	saves := res.findSavedPaths(a)
 	lost, lossNotice := res.secureFiles(ctx, a, end, &saves, outputs)
-	excluded := slices.Concat(saves.all, outputs, lost)
+	excluded := slices.Concat(saves.all, outputs, storedPartPaths(a, end), lost)
 	if taskdir.IsInteractive(a) && saves.memoryLink != "" { // the files would replace the next attempt's link
 		excluded = append(excluded, saves.memoryLink)
 	}
@@ -201,6 +201,17 @@ func writtenFileLimits(a *pb.Assignment) (files int, bytes int64) {
 func storedOutputPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
 	if end.State == exec.Succeeded || taskconventions.IsPythonFunction(a.GetRole().GetCommand()) {
 		for _, out := range a.GetOutputs() {
+			paths = append(paths, path.Clean(out.GetPath()))
+		}
+	}
+	return paths
+}
+
+// storedPartPaths returns the paths that the task has stored as parts of merged outputs. The node keeps
+// those files, because the merge can fail.
+func storedPartPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
+	if end.State == exec.Succeeded {
+		for _, out := range a.GetOutputParts() {
 			paths = append(paths, path.Clean(out.GetPath()))
 		}
 	}

@@ -75,8 +75,9 @@ var output = mapping(
 	Field{"path", text, Required, "out", "The file or directory to store, relative to the working directory."},
 	Field{"artifact", text, Required, "my-model", "The name of the artifact. The output becomes a new version of this artifact."},
 	Field{"tag", text, "none", "best", "A tag to assign to the new version."},
-	Field{"ranks", enum("first", "each"), "`first`", "each",
-		"`first` stores only the output of the role's first task. `each` stores every task's output as a separate artifact, such as `my-model-0` and `my-model-1`."},
+	Field{"ranks", enum("all", "first", "each"), "`all`", "each",
+		"`all` merges the files of the role's tasks. `first` stores only the output of the role's first task. " +
+			"`each` stores every task's output as a separate artifact, such as `my-model-0` and `my-model-1`."},
 	Field{"copies", enum("together", "each"), "`together`", "each",
 		"For an array job, `together` stores the outputs of all indices as versions of one artifact. `each` creates a separate artifact for each index."},
 	Field{"size", size, "`64Mi`", "20Gi", "The disk space to reserve on the node for storing the output."},

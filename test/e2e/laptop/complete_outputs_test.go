@@ -1,6 +1,8 @@
 package laptop
 
 import (
+	"fmt"
+	"path/filepath"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
@@ -55,4 +57,70 @@ roles:
 	l.runCLI("wait", "late")
 	l.runCLI("data", "pull", "model:best", "best").checkOutput(0)
 	l.runProgram("", "grep", "-r", ".", "best").checkOutput(0, "weights:old")
+}
+
+func TestOutputMergesTheFilesOfAllRanks(t *testing.T) {
+	const shards = "mkdir -p out/sub; echo new-$RANK >out/sub/shard-$RANK; echo same >out/config"
+	l := startLaptop(t, 2, "--devices", "2xH100-80GB")
+	l.writeProjectFiles("out/sub/shard-0", "stale\n", "out/sub/shard-2", "stale\n", "out/gone/file", "stale\n")
+	shared := filepath.Join(l.dir, "shared")
+	l.runProgram("", "mkdir", "-m", "777", shared).checkOutput(0)
+	all := []string{"shard-0:new-0", "shard-1:new-1", "shard-2:new-2", "config:same"}
+	for _, job := range []struct {
+		name, fields, ranks, script string
+		want                        []string
+	}{
+		{"private", "retries: 0", "all", shards, all},
+		{"uploaded", "code: upload", "all", "test $RANK != 0 || rm -r out/gone; " + shards, append(all, "!stale")},
+		{"shared", "workdir: " + shared, "all", shards + "; echo rank-$RANK >>out/log", append(all, "rank-0", "rank-1", "rank-2")},
+		{"last", "retries: 0", "all", "test $RANK != 2 || echo only >out", []string{"out:only"}},
+		{"linked", "retries: 0", "all", shards + "; ln -s sub out/latest", all},
+		{"first", "retries: 0", "first", "echo rank-$RANK >out", []string{"out:rank-0"}},
+	} {
+		const spec = "{name: %s, count: 3, resources: {gpus: 1}, command: '%s', %s, outputs: [{path: out, artifact: '%[1]s:best', ranks: %[4]s}]}"
+		l.writeProjectFiles("job.yaml", fmt.Sprintf(spec, job.name, job.script, job.fields, job.ranks))
+		l.runCLI("run", "--wait", "job.yaml").checkOutput(0)
+		dir := t.TempDir()
+		l.runCLI("data", "pull", job.name+":best", dir).checkOutput(0)
+		l.runProgram("", "grep", "-r", ".", dir).checkOutput(0, job.want...)
+	}
+}
+
+func TestRanksThatDisagreeOrFailPublishNothing(t *testing.T) {
+	l := startLaptop(t, 2)
+	run := func(name, script string) commandResult {
+		return l.runCLI("run", "--wait", "--name", name, "-n", "2", "--retries", "0", "--save", "out=model", "--", "sh", "-c", script)
+	}
+	run("clash", "mkdir out; echo rank-$RANK >out/weights").checkOutput(1)
+	l.runCLI("why", "clash").checkOutput(0, `1 path with different content, such as "out/weights"`, "ranks to first or each")
+	for _, rank := range []string{"0", "1"} {
+		dir := t.TempDir()
+		l.runCLI("pull", "--rank", rank, "clash", dir).checkOutput(0)
+		l.runProgram("", "grep", "-r", ".", dir).checkOutput(0, "out/weights:rank-"+rank)
+	}
+
+	l.runCLI("run", "--name", "late", "-n", "2", "--save", "out=model", "--",
+		"sh", "-c", "test $RANK = 0 || exec sleep 600; echo weights >out; echo written").checkOutput(0)
+	l.WaitForLog("late", "written")
+	l.runCLI("stop", "late").checkOutput(0)
+	l.runCLI("wait", "late")
+	l.runCLI("pull", "late", "saved").checkOutput(0)
+	l.runProgram("", "cat", "saved/out").checkOutput(0, "weights")
+	l.runCLI("data", "ls").checkOutput(0, "!model")
+}
+
+func TestInputOmitsNoDependency(t *testing.T) {
+	l := startLaptop(t, 1)
+	write := func(name string, flags ...string) {
+		args := append([]string{"run", "--wait", "--name", name, "--save", "out=data"}, flags...)
+		l.runCLI(append(args, "--", "sh", "-c", "echo "+name+" >out")...).checkOutput(0)
+	}
+	write("books")
+	write("web")
+	write("cleaned", "--after", "web", "--input", "data")
+	read := func(first, second string) commandResult {
+		return l.runCLI("run", "--wait", "--after", first, "--after", second, "--input", "data", "--", "sh", "-c", "cat $LLMOS_INPUTS/data/out")
+	}
+	read("web", "cleaned").checkOutput(0)
+	read("books", "web").checkOutput(6, "input data would omit the output of job books-1, because job web-1 published the same artifact")
 }

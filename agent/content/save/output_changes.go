@@ -1,0 +1,146 @@
+package save
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+
+	"llmos/agent/exec"
+	"llmos/agent/taskfs"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/atomicfile"
+	"llmos/transport/chunk"
+)
+
+// This file finds the files of a merged output that a task has not changed. Every rank starts with its own
+// copy of the uploaded code and of the restored checkpoint, and such a copy must not compete with the file
+// that another rank has written.
+
+// dirStamp is the stamp of every directory.
+const dirStamp = "directory"
+
+// fileStamps has the size and modification time of each file, by its path relative to an output.
+type fileStamps map[string]string
+
+// RecordInitialFiles notes the files in a starting task's merged outputs. It must follow the staging of
+// the task's content.
+func (res *Results) RecordInitialFiles(ctx context.Context, a *pb.Assignment) error {
+	outputs := a.GetOutputParts()
+	if a.GetOutputMerge() != nil {
+		outputs = slices.Concat(outputs, a.GetOutputs())
+	}
+	if res.manager.Site().HasInheritedProcesses(a.GetTask().GetId()) { // the task's own processes wrote the files
+		return nil
+	}
+	for _, out := range outputs {
+		stamps, err := res.stampOutput(ctx, a, out)
+		if err != nil || len(stamps) == 0 { // without a record, all files count as changed
+			continue
+		}
+		data, err := json.Marshal(stamps)
+		if err != nil {
+			return err
+		}
+		if err := atomicfile.Write(res.initialFilesPath(a, out), data, 0o600); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+func (res *Results) initialFilesPath(a *pb.Assignment, out *pb.OutputSpec) string {
+	return filepath.Join(res.manager.Site().TaskDir(a.GetTask().GetId()), "initial-files-"+hashName(out.GetArtifact()))
+}
+
+// findUnchangedFiles returns the initial files and directories of an output in which nothing has been written.
+func (res *Results) findUnchangedFiles(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec) (fileStamps, error) {
+	data, err := os.ReadFile(res.initialFilesPath(a, out))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	var initial fileStamps
+	if err := json.Unmarshal(data, &initial); err != nil {
+		return nil, err
+	}
+	now, err := res.stampOutput(ctx, a, out)
+	if err != nil {
+		return nil, ctx.Err() // the store reports any file that it cannot read
+	}
+	var changed []string
+	for name, stamp := range now {
+		if initial[name] != stamp {
+			changed = append(changed, name)
+		}
+	}
+	for _, name := range changed {
+		for ; now[name] != ""; name = path.Dir(name) {
+			delete(now, name)
+		}
+	}
+	return now, nil
+}
+
+func (res *Results) stampOutput(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec) (fileStamps, error) {
+	dir, top := res.locateOutput(a, out.GetPath())
+	root, err := res.openForStamps(a, dir)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = root.Close() }()
+	stamps := fileStamps{}
+	return stamps, stamps.add(ctx, root, top, ".", maxSharedOutputDepth)
+}
+
+// openForStamps opens the base directory of an output. The private directory needs the agent's rights, because
+// the task's user owns that directory only after the start. Stamps contain no file data.
+func (res *Results) openForStamps(a *pb.Assignment, dir string) (*taskfs.Dir, error) {
+	site := res.manager.Site()
+	if dir != exec.HomeDir(site.TaskDir(a.GetTask().GetId())) {
+		return res.manager.Task(a).Open(dir)
+	}
+	access, err := site.FileAccess(a)
+	if err != nil {
+		return nil, err
+	}
+	if err := res.manager.Task(a).Mount().Ensure(); err != nil {
+		return nil, err
+	}
+	return site.OpenTaskDir(a, access.AsAgent(), dir)
+}
+
+func (s fileStamps) add(ctx context.Context, root *taskfs.Dir, top, name string, depth int) error {
+	if len(s) >= maxSharedOutputFiles || depth == 0 {
+		return errOutputTooLarge
+	}
+	stat := root.Lstat
+	if name == "." {
+		stat = root.Stat
+	}
+	info, err := stat(path.Join(top, name))
+	if err != nil {
+		return err
+	}
+	if !info.IsDir() {
+		s[name] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
+		return ctx.Err()
+	}
+	s[name] = dirStamp
+	children, err := chunk.ReadDirNames(root, path.Join(top, name), maxSharedOutputFiles)
+	if err != nil {
+		return err
+	}
+	for _, child := range children {
+		if err := s.add(ctx, root, top, path.Join(name, child), depth-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
