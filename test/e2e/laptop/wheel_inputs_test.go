@@ -52,6 +52,8 @@ func TestWheelMatchesVariablesWithComputedNames(t *testing.T) {
 				if install == "pip install" {
 					l.flags = append(l.flags, "-e", "PIP_PREFER_BINARY=1") // uv lacks the setting
 				}
+				// The exemption leaves only the search of the scripts to find GPU_ARCH.
+				l.flags = append(l.flags, "-e", "BUILD_IGNORES_FOR_LLMOS=*")
 				l.publishProbe(expression, "rules.mk", "P = GPU\nall:\n\techo $($(P)_ARCH)\n",
 					"arch.cmake", "set(P GPU)\nmessage(\"$ENV{${P}_ARCH}\")\n", "example.sh", "train $LR")
 				l.runKernels("kernels", "probe=;", "-e", "LR=1")
