@@ -45,6 +45,7 @@ type Preparer struct {
 	task           *submittingTask                // see currentTask
 	snapshots      map[*pb.RoleSpec]*localProject // the local files that each role gets a copy of
 	contentDigests map[contentSource][]byte
+	requests       map[*pb.JobSpec][]byte // see describeRequest
 
 	sharedGitStates map[string]gitState // by directory
 	roles           map[*pb.RoleSpec]preparedRole

@@ -35,6 +35,7 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 	p.roles = map[*pb.RoleSpec]preparedRole{}
 	p.snapshots = map[*pb.RoleSpec]*localProject{}
 	p.contentDigests = map[contentSource][]byte{}
+	p.requests = map[*pb.JobSpec][]byte{}
 	p.Digests = RequestDigests{}
 	for i, spec := range specs {
 		spec.Queue = cmp.Or(spec.Queue, p.Cluster.ContextQueue())
@@ -42,6 +43,7 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 		if err != nil {
 			return err
 		}
+		p.requests[spec] = request
 		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil {
 			if p.LocateError != nil {
 				return p.LocateError(err, i)
@@ -52,7 +54,7 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 			return err
 		}
 		if !p.DryRun {
-			p.Digests[spec] = p.digestRequest(ctx, request, spec)
+			p.Digests[spec] = p.digestRequest(ctx, spec)
 		}
 	}
 	return nil

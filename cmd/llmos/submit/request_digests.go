@@ -3,11 +3,12 @@ package submit
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -45,16 +46,13 @@ func (p *Preparer) describeRequest(spec *pb.JobSpec) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.MarshalAppend(text, requested)
 }
 
-// digestRequest returns the digests of a prepared job. request is the result of describeRequest.
+// digestRequest returns the digests of a prepared job.
 //
 // The first digest matches a retry with the same snapshots or the same shared directories. The second
 // digest matches a retry from any checkout of the same files. It costs another read of those files, so
-// only a request with the user's own ID has it. The server warns if a retry matches, but its second
-// digest does not.
-func (p *Preparer) digestRequest(ctx context.Context, request []byte, spec *pb.JobSpec) [][]byte {
-	byPlace := slices.Clone(request)
-	byContent := slices.Clone(request)
-	knowsContent := p.HasRequestID
+// only a request with the user's own ID has it. CheckRetry handles a retry that matches only the first digest.
+func (p *Preparer) digestRequest(ctx context.Context, spec *pb.JobSpec) [][]byte {
+	byPlace := slices.Clone(p.requests[spec])
 	for _, role := range subjobs.Roles(spec) {
 		byPlace = fmt.Appendf(byPlace, "\nplace %q", role.Workdir)
 		if role.Workdir != "" {
@@ -65,42 +63,59 @@ func (p *Preparer) digestRequest(ctx context.Context, request []byte, spec *pb.J
 				byPlace = fmt.Appendf(byPlace, " %x", in.GetArtifact().GetManifestSha256())
 			}
 		}
-		if knowsContent {
-			content, err := p.digestFiles(ctx, role)
-			knowsContent = err == nil // the first digest still identifies the request
-			byContent = fmt.Appendf(byContent, "\ncontent %x", content)
-		}
 	}
 	first := sha256.Sum256(byPlace)
-	if !knowsContent {
-		return [][]byte{first[:]}
+	if p.HasRequestID {
+		// After an error, the first digest still identifies the request.
+		if second, err := p.digestContent(ctx, spec, time.Time{}); err == nil {
+			return [][]byte{first[:], second}
+		}
 	}
-	second := sha256.Sum256(byContent)
-	return [][]byte{first[:], second[:]}
+	return [][]byte{first[:]}
+}
+
+// digestContent returns a digest of a request and its files. Unless until is zero, the digest omits the files in
+// shared directories that have changed after that time.
+func (p *Preparer) digestContent(ctx context.Context, spec *pb.JobSpec, until time.Time) ([]byte, error) {
+	text := slices.Clone(p.requests[spec])
+	for _, role := range subjobs.Roles(spec) {
+		content, err := p.digestFiles(ctx, contentSource{copied: p.snapshots[role], sharedDir: p.sharedDir(role), until: until})
+		if err != nil {
+			return nil, err
+		}
+		text = fmt.Appendf(text, "\ncontent %x", content)
+	}
+	sum := sha256.Sum256(text)
+	return sum[:], nil
+}
+
+// sharedDir returns the local path of the directory in which a role runs without a copy, or "".
+func (p *Preparer) sharedDir(role *pb.RoleSpec) string {
+	if p.snapshots[role] != nil || role.Workdir == "" {
+		return ""
+	}
+	if role.Image != "" {
+		return p.Sources.Projects[role].Dir
+	}
+	return cmp.Or(p.Sources.Projects[role].Dir, role.Workdir)
 }
 
 // contentSource is the project of which a role gets a copy, or else the role's shared directory.
 type contentSource struct {
 	copied    *localProject
 	sharedDir string
+	until     time.Time // see digestContent
 }
 
 // digestFiles returns a digest of the local files that a role uses, or nil if there are none.
-func (p *Preparer) digestFiles(ctx context.Context, role *pb.RoleSpec) (digest []byte, err error) {
-	source := contentSource{copied: p.snapshots[role]}
-	if source.copied == nil && role.Workdir != "" {
-		source.sharedDir = p.Sources.Projects[role].Dir
-		if role.Image == "" {
-			source.sharedDir = cmp.Or(source.sharedDir, role.Workdir)
-		}
-	}
+func (p *Preparer) digestFiles(ctx context.Context, source contentSource) (digest []byte, err error) {
 	digest, known := p.contentDigests[source]
 	switch {
 	case known:
 	case source.copied != nil:
 		digest, err = p.digestProject(ctx, source.copied)
 	case source.sharedDir != "":
-		digest = p.digestSharedDir(ctx, source.sharedDir)
+		digest, err = p.digestSharedDir(ctx, source.sharedDir, source.until)
 	}
 	if err == nil {
 		p.contentDigests[source] = digest
@@ -117,27 +132,23 @@ func (p *Preparer) digestProject(ctx context.Context, local *localProject) ([]by
 	return append(code, workspace...), err
 }
 
-// digestSharedDir returns a digest of the files that an upload of dir would have. A directory that is too
-// large or too slow gets a random digest, because its files may have changed.
-func (p *Preparer) digestSharedDir(ctx context.Context, dir string) []byte {
-	if home, _ := os.UserHomeDir(); project.IsHomeOrAbove(dir, home) {
-		return UnknownFilesDigest()
-	}
+// digestSharedDir returns a digest of the files that an upload of dir would have. It fails if the directory is too
+// large or too slow.
+func (p *Preparer) digestSharedDir(ctx context.Context, dir string, until time.Time) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
-	snapshot, err := project.List(ctx, dir, project.Options{MaxBytes: p.Sources.MaxCodeBytes})
-	var digest []byte
-	if err == nil {
-		digest, err = snapshot.ContentDigest(ctx, nil)
-	}
+	snapshot, err := listSharedDir(ctx, dir, p.Sources.MaxCodeBytes)
 	if err != nil {
-		return UnknownFilesDigest()
+		return nil, err
 	}
-	return digest
+	return snapshot.ContentDigest(ctx, func(name string) bool {
+		return until.IsZero() || len(project.ChangesSince(dir, []string{name}, until)) == 0
+	})
 }
 
-// UnknownFilesDigest returns a digest for files that were not read. It matches no other digest.
-func UnknownFilesDigest() []byte {
-	sum := sha256.Sum256([]byte(rand.Text()))
-	return sum[:]
+func listSharedDir(ctx context.Context, dir string, maxBytes int64) (*project.Snapshot, error) {
+	if home, _ := os.UserHomeDir(); project.IsHomeOrAbove(dir, home) {
+		return nil, errors.New("a home directory is too large to list")
+	}
+	return project.List(ctx, dir, project.Options{MaxBytes: maxBytes})
 }

@@ -35,7 +35,7 @@ func TestRetryReturnsTheFirstJob(t *testing.T) {
 		step().checkOutput(6, conflict)
 	})
 	t.Run("a shared directory", func(*testing.T) {
-		const changed = "may have changed since this request ID submitted shared-1, and no new job was created; to run edited files, use a new request ID"
+		const changed = "train.sh has changed since this request ID submitted shared-1"
 		step := func(flags ...string) commandResult {
 			l.env = []string{"PWD=" + l.dir}
 			args := append([]string{"run", "--name", "shared", "--request-id", "two"}, flags...)
@@ -45,22 +45,42 @@ func TestRetryReturnsTheFirstJob(t *testing.T) {
 		step().checkOutput(0, "shared-1", "!uploaded", "!"+changed)
 		step().checkOutput(0, "shared-1", "!"+changed)
 		l.writeProjectFiles("train.sh", "echo edited\n")
-		step().checkOutput(0, "shared-1", changed)
-		step("--wait").checkOutput(0, "warning: the files in "+l.dir, changed)
-		step("-o", "json").checkOutput(0, "warning: the files in "+l.dir, changed)
+		step().checkOutput(6, changed, "to run the edited files, use a new --request-id")
 		l.writeProjectFiles("train.sh", "echo trained\n")
-		l.writeProjectFiles("result", "written by the job")
 		step().checkOutput(0, "shared-1", "already submitted")
 		checkout(0o644)
 		step().checkOutput(0, "shared-1", "already submitted")
 		l.writeProjectFiles("train.sh", "echo changed\n")
 		step().checkOutput(6, conflict)
 	})
+	t.Run("the results of jobs are no edits", func(*testing.T) {
+		step := func(id string) commandResult {
+			l.env = []string{"PWD=" + l.dir}
+			return l.runCLI("run", "--wait", "--name", id, "--request-id", id, "--", "sh", "-c", "cat rate >> "+id+".txt")
+		}
+		checkout(0o644)
+		l.writeProjectFiles("rate", "1")
+		l.writeProjectFiles("append.txt", "an earlier result")
+		if err := os.Chmod(l.dir, 0o777); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Chmod(filepath.Join(l.dir, "append.txt"), 0o666); err != nil {
+			t.Fatal(err)
+		}
+		step("append").checkOutput(0, "append-1")
+		step("append").checkOutput(0, "append-1")
+		step("create").checkOutput(0, "create-1")
+		l.writeProjectFiles("later.txt", "the result of a later step")
+		step("create").checkOutput(0, "create-1")
+		l.writeProjectFiles("rate", "2")
+		step("create").checkOutput(6, "has changed since this request ID submitted create-1")
+	})
 	for name, flag := range map[string]string{"explicit": "--workdir=" + l.dir, "large": "--code-limit=1"} {
 		step := []string{"run", "--name", name, "--request-id", name, flag, "--", "true"}
-		l.runCLI(step...).checkOutput(0, "!may have changed")
+		l.runCLI(step...).checkOutput(0, name+"-1")
+		l.runCLI(step...).checkOutput(0, "already submitted")
 		l.writeProjectFiles("train.sh", name)
-		l.runCLI(step...).checkOutput(0, name+"-1", "may have changed")
+		l.runCLI(step...).checkOutput(6, "train.sh has changed since this request ID submitted "+name+"-1")
 	}
 }
 
@@ -69,7 +89,7 @@ func TestRetriedRerunReturnsTheFirstRerun(t *testing.T) {
 	l.runCLI("run", "--wait", "--name", "step", "--workdir", "/", "--", "sh", "-c", `sleep "${SECONDS_TO_RUN:-0}"`).checkOutput(0)
 	rerun := []string{"run", "--again", "step", "--request-id", "one", "-e", "SECONDS_TO_RUN=600"}
 	l.runCLI(rerun...).checkOutput(0, "step-2")
-	l.runCLI(rerun...).checkOutput(0, "step-2", "already submitted", "the files in / may have changed")
+	l.runCLI(rerun...).checkOutput(0, "step-2", "already submitted")
 	l.runCLI("stop", "step-2").checkOutput(0)
 	l.runCLI("wait", "step-2")
 	l.runCLI("run", "--wait", "--again", "step-1", "--retries", "1").checkOutput(0, "step-3")

@@ -144,6 +144,9 @@ func runJobs(a *clibase.App, cmd *cobra.Command, r *RunFlags, args []string) err
 		return err
 	}
 	b.Digests = p.Digests
+	if err := r.checkRetries(cmd.Context(), s, p, b); err != nil {
+		return err
+	}
 	if s.TaskSocket != "" {
 		jobsubmit.ClearPrivateWorkdirs(a.Getenv("HOME"), b.Specs)
 	}

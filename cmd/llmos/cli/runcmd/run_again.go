@@ -46,7 +46,10 @@ func resubmitJob(a *clibase.App, cmd *cobra.Command, r *RunFlags) error {
 	}
 	b := &jobsubmit.Submission{Specs: []*pb.JobSpec{spec}}
 	if r.RequestID != "" {
-		b.Digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec), submit.UnknownFilesDigest()}}
+		b.Digests = submit.RequestDigests{spec: {digestRerun(cmd.Flags(), r, id, spec)}}
+	}
+	if err := r.checkRetries(cmd.Context(), s, jobsubmit.NewJobPreparer(a, s, &r.Spec, r.Conn.Timeout), b); err != nil {
+		return err
 	}
 	if err := r.validateWaitFlags(b); err != nil {
 		return err

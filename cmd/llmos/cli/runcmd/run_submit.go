@@ -59,13 +59,23 @@ func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFl
 	return waitForSubmittedJobs(ctx, a, s, r, b, ids)
 }
 
+// checkRetries returns an error if --request-id has already submitted a job whose files the user has since edited.
+func (r *RunFlags) checkRetries(ctx context.Context, s *clibase.Session, p *submit.Preparer, b *jobsubmit.Submission) error {
+	if r.RequestID == "" {
+		return nil
+	}
+	for i, spec := range b.Specs {
+		if err := p.CheckRetry(ctx, submit.JobRequestID(r.RequestID, i, s.TaskSocket != ""), spec, b.Digests[spec]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // printSubmitResult prints the ID and warnings of a submitted job. After the last job it also
 // suggests follow-up commands.
 func printSubmitResult(a *clibase.App, r *RunFlags, spec *pb.JobSpec, resp *pb.SubmitJobResponse, last bool) error {
 	if r.output.JSON {
-		if resp.RepeatedRequest { // callers such as the Python SDK read only the job ID
-			a.PrintWarnings(resp.Warnings)
-		}
 		return a.PrintJSON(resp)
 	}
 	a.Printf("%s\n", resp.JobId)

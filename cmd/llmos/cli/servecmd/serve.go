@@ -156,6 +156,11 @@ func runServe(a *clibase.App, cmd *cobra.Command, o *serveFlags, args []string) 
 		return err
 	}
 	b.Digests = p.Digests
+	if p.HasRequestID {
+		if err := p.CheckRetry(cmd.Context(), o.requestID, spec, b.Digests[spec]); err != nil {
+			return err
+		}
+	}
 	return deployServiceRevision(cmd.Context(), a, s, o, b, shown)
 }
 
