@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -41,16 +42,29 @@ func IsValidSecretName(name string) bool {
 	})
 }
 
-// FindSecret resolves a secret name for a job in queue. It returns the secret of that queue or of
-// the nearest ancestor that has the name, or nil.
-func FindSecret(r SecretReader, queue, name string) *pb.Secret {
+// splitSecretReference splits NAME, or the result of SecretPath. The queue is "" for NAME.
+func splitSecretReference(reference string) (queue, name string) {
+	queue, name, hasQueue := strings.CutLast(reference, "/")
+	if !hasQueue {
+		return "", reference
+	}
+	return cmp.Or(queue, RootQueue), name
+}
+
+// FindSecret resolves a reference to a secret for a job in queue, or returns nil. NAME selects the secret of
+// that queue or of the nearest ancestor that has the name. QUEUE/NAME selects one of those queues.
+func FindSecret(r SecretReader, queue, reference string) *pb.Secret {
+	named, name := splitSecretReference(reference)
 	if state.IsPersonalScope(queue) { // a request can name any queue
 		queue = ""
 	}
 	for ; queue != ""; queue = state.QueueParent(queue) {
-		if k := r.Secret(queue, name); k != nil {
+		if k := r.Secret(queue, name); k != nil && (named == "" || named == queue) {
 			return k
 		}
+	}
+	if named != "" && named != RootQueue {
+		return nil
 	}
 	return r.Secret(RootQueue, name)
 }
@@ -68,8 +82,13 @@ func CheckJobSecrets(r SecretReader, spec *pb.JobSpec, personal []string) *pb.Fa
 			return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, field, "", "the role has %d secrets; the limit is %d", len(role.Secrets), limits.Secrets)
 		}
 		for _, use := range role.Secrets {
-			if !IsValidSecretName(use.GetSecret()) || !IsValidSecretName(use.GetName()) {
+			named, name := splitSecretReference(use.GetSecret())
+			if named != "" && !r.Supports(stateversion.QueueSecrets) || !IsValidSecretName(name) || !IsValidSecretName(use.GetName()) {
 				return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "", "invalid secret reference: secret %.80q with the name %.80q", use.GetSecret(), use.GetName())
+			}
+			if named != "" && FindSecret(r, queue, use.Secret) == nil {
+				return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+"."+use.Name, "to list the secrets, run: llmos secret ls",
+					"%s is not a secret of queue %s or of its parent queues", use.Secret, queue)
 			}
 			if !slices.Contains(personal, use.Secret) && FindSecret(r, queue, use.Secret) == nil {
 				return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+"."+use.Name, "to create the secret, run: llmos secret set "+SecretPath(queue, use.Secret)+" < FILE",

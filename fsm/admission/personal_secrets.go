@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"fmt"
 	"slices"
 
 	"llmos/fsm/access"
@@ -67,18 +68,37 @@ func grantForSpec(r Reader, request Request) (personalGrant, *pb.Fault) {
 	if byOtherUser || submitter.GetOtherAuthor() || request.Source.GetOtherAuthor() {
 		return personalGrant{otherAuthor: true}, nil
 	}
-	names := slices.Clone(earlier) // for the rollback target
-	for _, role := range subjobs.Roles(request.Spec) {
-		for _, use := range role.GetSecrets() {
-			names = append(names, use.GetSecret())
-		}
+	if f := checkTaskPassesOnSecrets(r, request, submitter); f != nil {
+		return personalGrant{}, f
 	}
+	names := slices.Concat(earlier, subjobs.SecretNames(request.Spec)) // earlier is for the rollback target
 	queue := state.JobQueue(request.Spec)
 	names = slices.DeleteFunc(names, func(name string) bool {
 		return submitterLacks(name) || access.FindPersonalSecret(r, request.Owner, request.Limit, queue, name) == nil
 	})
 	slices.Sort(names)
 	return personalGrant{names: slices.Compact(names)}, nil
+}
+
+// checkTaskPassesOnSecrets returns an error if a name would select the owner's personal secret, but the job of the
+// submitting task does not use that name. The new job would otherwise get the queue's secret.
+func checkTaskPassesOnSecrets(r Reader, request Request, submitter *pb.Job) *pb.Fault {
+	if request.TaskID == "" || !r.Supports(stateversion.QueueSecrets) {
+		return nil
+	}
+	queue := state.JobQueue(request.Spec)
+	passed := subjobs.SecretNames(submitter.GetSpec())
+	for _, name := range subjobs.SecretNames(request.Spec) {
+		shared := access.FindSecret(r, queue, name)
+		if shared == nil || slices.Contains(passed, name) || access.FindPersonalSecret(r, request.Owner, request.Limit, queue, name) == nil {
+			continue
+		}
+		hint := fmt.Sprintf("submit that job with --secret NAME=%s; to use the queue's secret, name it as %s",
+			name, access.SecretPath(shared.Queue, name))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, hint,
+			"the job cannot get the personal secret %s, because the submitting job %s does not use that secret", name, submitter.GetId())
+	}
+	return nil
 }
 
 // checkQueueReplacesSecrets returns an error if a job could not start without its personal secrets.

@@ -63,6 +63,15 @@ func ParseSecretUses(texts []string) (all []*pb.SecretUse, err error) {
 	return all, nil
 }
 
+// isValidSecretReference reports whether text is NAME, QUEUE/NAME, or /NAME for a cluster-wide secret.
+func isValidSecretReference(text string) bool {
+	queue, name, hasQueue := strings.CutLast(text, "/")
+	if !hasQueue {
+		queue, name = "", text
+	}
+	return len(name) <= maxSecretNameBytes && secretPattern().MatchString(name) && (queue == "" || isValidQueueName(queue))
+}
+
 // validateSecretUses returns the errors in the secrets of r. Field paths are relative to the role.
 func validateSecretUses(r *pb.RoleSpec) (errs []*fault.Error) {
 	if len(r.Secrets) > limits.Secrets {
@@ -79,9 +88,9 @@ func validateSecretUses(r *pb.RoleSpec) (errs []*fault.Error) {
 			e = invalidf("two secrets have the same name %s", name).Hint("rename one of the secrets")
 		case use.Secret == "":
 			e = invalidf("the entry does not specify a secret").Hint("use an entry such as %s: hf-token; to list the secrets, run: llmos secret ls", name)
-		case len(use.Secret) > maxSecretNameBytes || !secretPattern().MatchString(use.Secret):
+		case !isValidSecretReference(use.Secret):
 			e = invalidf("invalid secret name %s", fault.Quoted(use.Secret)).
-				Hint("use the secret's name without the queue, such as hf-token; a job can use the secrets of its queue and of the parent queues")
+				Hint("use NAME or QUEUE/NAME, such as hf-token or vision/hf-token")
 		case use.Hide && use.Show:
 			e = invalidf("the secret is both hidden and shown in the log").Hint("remove one of the two options")
 		case use.Env && taskconventions.IsReservedEnv(name):
