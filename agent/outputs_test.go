@@ -52,7 +52,8 @@ func TestTaskFailsIfStoredOutputIsCorrupt(t *testing.T) {
 		}
 		return false
 	})
-	r.waitForUnstoredOutput("cannot store output a as artifact first: the stored copy was found to be corrupt before the servers recorded it")
+	const cause = "the stored copy was found to be corrupt before the servers recorded it"
+	r.waitForUnstoredOutput("cannot store output a as artifact first: " + cause)
 }
 
 // TestTaskFailsIfOutputCannotBeStored checks the reason for each kind of failure.

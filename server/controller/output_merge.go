@@ -67,7 +67,8 @@ func (c *Controller) listOutputParts(job *pb.Job, first *pb.Task) (parts []*pb.O
 				continue
 			}
 			content := c.planner.VersionHolding(&pb.ArtifactRef{Name: artifact.Name, Version: artifact.Newest}, first.NodeId)
-			parts = append(parts, &pb.OutputPart{Artifact: state.OutputArtifactName(out, job.ArrayIndex, 0), Rank: t.Rank, Content: content})
+			name := state.OutputArtifactName(out, job.ArrayIndex, 0)
+			parts = append(parts, &pb.OutputPart{Artifact: name, Rank: t.Rank, Content: content})
 		}
 	}
 	return parts

@@ -77,7 +77,8 @@ func TestOutputMergesTheFilesOfAllRanks(t *testing.T) {
 		{"linked", "retries: 0", "all", shards + "; ln -s sub out/latest", all},
 		{"first", "retries: 0", "first", "echo rank-$RANK >out", []string{"out:rank-0"}},
 	} {
-		const spec = "{name: %s, count: 3, resources: {gpus: 1}, command: '%s', %s, outputs: [{path: out, artifact: '%[1]s:best', ranks: %[4]s}]}"
+		const spec = "{name: %s, count: 3, resources: {gpus: 1}, command: '%s', %s, " +
+			"outputs: [{path: out, artifact: '%[1]s:best', ranks: %[4]s}]}"
 		l.writeProjectFiles("job.yaml", fmt.Sprintf(spec, job.name, job.script, job.fields, job.ranks))
 		l.runCLI("run", "--wait", "job.yaml").checkOutput(0)
 		dir := t.TempDir()
@@ -122,5 +123,6 @@ func TestInputOmitsNoDependency(t *testing.T) {
 		return l.runCLI("run", "--wait", "--after", first, "--after", second, "--input", "data", "--", "sh", "-c", "cat $LLMOS_INPUTS/data/out")
 	}
 	read("web", "cleaned").checkOutput(0)
-	read("books", "web").checkOutput(6, "input data would omit the output of job books-1, because job web-1 published the same artifact")
+	read("books", "web").
+		checkOutput(6, "input data would omit the output of job books-1, because job web-1 published the same artifact")
 }
