@@ -38,6 +38,7 @@ agent:
   terminationGracePeriodSeconds: 120   # the agent drains its node for up to 10 seconds less
   nodeRetention: 2m             # sets the cluster's ephemeral_retention; "" leaves the setting unchanged
   runtimeClassName: ""          # "nvidia" if NVIDIA's runtime is not the default runtime
+  trustedQueues: []             # queues whose members may run jobs, which the pods cannot isolate; "/" means all
   extraArgs: []                 # more flags for llmos agent
   extraVolumes: []
   extraVolumeMounts: []
