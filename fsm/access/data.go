@@ -30,7 +30,7 @@ func isPrivateFrom(user *User, a *pb.Artifact) bool {
 	if taskconventions.IsVolumeArtifact(a.GetName()) || taskconventions.IsRoundsArtifact(a.GetName()) {
 		return true
 	}
-	if !taskconventions.IsWrittenFilesArtifact(a.GetName()) {
+	if !taskconventions.IsWrittenFilesArtifact(a.GetName()) && !taskconventions.IsTaskSnapshotArtifact(a.GetName()) {
 		return false
 	}
 	return !actsAsOwner(user, a) && !Allow(user, ExecInTasks, a.Queue, "")

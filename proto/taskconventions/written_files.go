@@ -66,3 +66,10 @@ func ParseWrittenFilesSource(source string) (jobID string, rank int32, found boo
 	_, err := fmt.Sscanf(strings.Replace(source, ",", " ,", 1), "job %s , rank %d", &jobID, &rank)
 	return jobID, rank, err == nil
 }
+
+// TaskSnapshotPrefix follows the queue in the name of a code snapshot that a task has taken of its own directory.
+const TaskSnapshotPrefix = "/code/from-task."
+
+// IsTaskSnapshotArtifact reports whether an artifact holds such snapshots. They include the task's written
+// files, and so have the same readers.
+func IsTaskSnapshotArtifact(name string) bool { return strings.Contains(name, TaskSnapshotPrefix) }

@@ -150,12 +150,14 @@ func describeFiles(names []string, all bool) (lines []string) {
 // SnapshotArtifactName returns the artifact for the snapshots of one directory on this machine.
 func SnapshotArtifactName(queue, dir string) string {
 	host, _ := os.Hostname()
-	return snapshotArtifactName(queue, host, dir)
+	return queue + snapshotPrefix + snapshotBaseName(host, dir)
 }
 
-// snapshotArtifactName returns the artifact for the snapshots of dir. place distinguishes the directories
-// that have the same path.
-func snapshotArtifactName(queue, place, dir string) string {
+const snapshotPrefix = "/code/"
+
+// snapshotBaseName returns the end of the name of the artifact for the snapshots of dir. place distinguishes the
+// directories that have the same path.
+func snapshotBaseName(place, dir string) string {
 	const maxBaseBytes, hashBytes = 24, 4
 	sum := sha256.Sum256([]byte(place + "\x00" + dir))
 	base := strings.Map(func(r rune) rune {
@@ -165,5 +167,5 @@ func snapshotArtifactName(queue, place, dir string) string {
 		return -1
 	}, strings.ToLower(filepath.Base(dir)))
 	base = cmp.Or(strings.Trim(base[:min(len(base), maxBaseBytes)], "-"), "project")
-	return fmt.Sprintf("%s/code/%s-%x", queue, base, sum[:hashBytes])
+	return fmt.Sprintf("%s-%x", base, sum[:hashBytes])
 }

@@ -74,7 +74,11 @@ func (t *submittingTask) artifactName(queue, dir string) string {
 		return SnapshotArtifactName(queue, dir)
 	}
 	origin := t.job.GetUser() + " " + t.input(pb.InputUse_INPUT_USE_CODE).GetArtifact().GetName()
-	return snapshotArtifactName(queue, origin, path.Join("task", name))
+	prefix := taskconventions.TaskSnapshotPrefix
+	if t.job.GetLimit().GetOtherAuthor() { // such a task could not read its owner's private artifacts
+		prefix = snapshotPrefix
+	}
+	return queue + prefix + snapshotBaseName(origin, path.Join("task", name))
 }
 
 // requestFilter selects the files of dir that distinguish two requests, or returns nil for all files. A

@@ -152,3 +152,28 @@ func TestAdministratorsPushAndKeyBelongToOneQueue(t *testing.T) {
 	c.mustRunCLI(rita, "data", "pull", "for-red", t.TempDir())
 	c.checkCLIOutput(nil, 0, "services in queue red", "key", "create", "--name", "third")
 }
+
+func TestSnapshotOfShellHasTheReadersOfItsFiles(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	c := startNewCluster(t, agentFlags("--user", "nobody", "--cpu", "8"))
+	for name, role := range map[string]string{"rita": "member", "ralf": "member", "olga": "operator"} {
+		c.addUser(name, role, "red")
+	}
+	rita, ralf, olga := c.users["rita"], c.users["ralf"], c.users["olga"]
+	project := t.TempDir()
+	c.Must(os.WriteFile(filepath.Join(project, "train.sh"), []byte("cat notes"), 0o644))
+	shell := c.Command(c.Ctx, "shell", "--client-dir", rita.dir, "--queue", "red", "--code", "upload", "--",
+		"sh", "-c", `echo private-text >notes; "$LLMOS_PROGRAM" run --follow --name train -- sh train.sh`)
+	shell.Dir = project
+	if out, err := shell.CombinedOutput(); err != nil || !strings.Contains(string(out), "private-text") {
+		t.Fatalf("llmos shell printed %q (error: %v), want the output of a job with the shell's file", out, err)
+	}
+	job, err := ralf.api.GetJob(c.Ctx, &pb.GetJobRequest{JobId: "train-1"})
+	c.Must(err)
+	snapshot := job.Job.Spec.Roles[0].Inputs[0].Artifact.Name
+	c.checkCLIOutput(ralf, 3, "there is no artifact", "data", "pull", snapshot, t.TempDir())
+	c.checkCLIOutput(ralf, 3, "there is no artifact", "run", "--queue", "red", "--code", "shared", "--workdir", "/",
+		"--input", snapshot, "--", "true")
+	c.mustRunCLI(olga, "data", "pull", snapshot, t.TempDir())
+	c.checkCLIOutput(rita, 0, "private-text", "run", "--again", "train", "--follow")
+}
