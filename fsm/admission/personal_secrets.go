@@ -90,7 +90,8 @@ func checkTaskPassesOnSecrets(r Reader, request Request, submitter *pb.Job) *pb.
 	passed := subjobs.SecretNames(submitter.GetSpec())
 	for _, name := range subjobs.SecretNames(request.Spec) {
 		shared := access.FindSecret(r, queue, name)
-		if shared == nil || slices.Contains(passed, name) || access.FindPersonalSecret(r, request.Owner, request.Limit, queue, name) == nil {
+		personal := access.FindPersonalSecret(r, request.Owner, request.Limit, queue, name)
+		if shared == nil || personal == nil || slices.Contains(passed, name) {
 			continue
 		}
 		hint := fmt.Sprintf("submit that job with --secret NAME=%s; to use the queue's secret, name it as %s",

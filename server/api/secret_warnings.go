@@ -22,7 +22,8 @@ func queueSecretWarnings(ctx context.Context, st *state.State, job *pb.Job) (war
 	for _, name := range subjobs.SecretNames(job.GetSpec()) {
 		shared := access.FindSecret(st, state.JobQueue(job.Spec), name)
 		personal := st.Secret(state.PersonalScope(job.User), name)
-		if shared == nil || slices.Contains(job.PersonalSecrets, name) || !access.OwnsSecret(job.User, caller.UserRecord().Limit(), personal) {
+		ownsPersonal := access.OwnsSecret(job.User, caller.UserRecord().Limit(), personal)
+		if shared == nil || !ownsPersonal || slices.Contains(job.PersonalSecrets, name) {
 			continue
 		}
 		warnings = append(warnings, fmt.Sprintf("the job gets the queue's secret %s instead of your personal secret %s, because %s",

@@ -28,7 +28,8 @@ func TestTaskCannotReplacePersonalSecretWithQueueSecret(t *testing.T) {
 	l.inShell("llmos "+job("tracker")+" || echo rejected").checkOutput(0, "rejected", cause, hint)
 	l.inShell("llmos "+job("default/tracker")).checkOutput(0, "team value", "!warning")
 	l.inShell("llmos "+job("/tracker")).checkOutput(0, "cluster value")
-	l.inShell("llmos "+job("other/tracker")+" || true").checkOutput(0, "other/tracker is not a secret of queue default or of its parent queues")
+	l.inShell("llmos "+job("other/tracker")+" || true").
+		checkOutput(0, "other/tracker is not a secret of queue default or of its parent queues")
 	l.runCLI("run", "--follow", "--may", "submit", "--workdir", "/", "--secret", "KEY=tracker", "--",
 		"sh", "-c", `"$LLMOS_PROGRAM" `+job("tracker")).checkOutput(0, "personal value")
 }

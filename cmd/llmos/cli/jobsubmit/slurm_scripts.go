@@ -45,13 +45,17 @@ func (s *Submission) rejectSlurmScripts(a *clibase.App, flags *SpecFlags) error 
 					file = filepath.Join(dir, name)
 				}
 				if isSlurmScript(a, file) {
-					return clibase.InvalidInputf("the job would ignore the #SBATCH lines in %s, and requests no resources itself", name).
-						Hint("to apply the lines, run: llmos sbatch %s; to ignore them, request resources, as in --cpu 1", shellword.Quote(name))
+					return slurmScriptError(name)
 				}
 			}
 		}
 	}
 	return nil
+}
+
+func slurmScriptError(name string) error {
+	return clibase.InvalidInputf("the job would ignore the #SBATCH lines in %s, and requests no resources itself", name).
+		Hint("to apply the lines, run: llmos sbatch %s; to ignore them, request resources, as in --cpu 1", shellword.Quote(name))
 }
 
 // findPrograms returns the programs and scripts that a command starts. It omits their arguments.
