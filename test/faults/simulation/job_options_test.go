@@ -47,7 +47,7 @@ var taskShapes = []string{
 	"tasks: 3, resources: {gpu_share: 0.5}, grace: 3s",
 	"count: 1..3, resources: {gpus: 1, gpu_memory: 40Gi}",
 	"count: 2, resources: {cpu: 100m, disk: 1Gi}, ports: [metrics], framework: pytorch",
-	"outputs: [{path: out, artifact: result-QUEUE, tag: newest, keep: 1m, size: 1Gi}]",
+	"count: 2, outputs: [{path: out, artifact: result-QUEUE, tag: newest, keep: 1m, size: 1Gi}]",
 	"count: 2, inputs: [{artifact: base, path: model, shard: by-rank}], secrets: {T: {secret: token}}",
 	"roles: [{name: learner, command: x, resources: {gpus: 2}}, {name: actor, command: x, count: 2, framework: none}]",
 }

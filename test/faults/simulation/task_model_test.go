@@ -306,10 +306,14 @@ func (t *task) save() {
 // publishAndExit ends the task once the servers have acknowledged its outputs and its checkpoints.
 func (t *task) publishAndExit() {
 	a := t.Assignment
-	if len(a.Outputs) > 0 && !t.hasPublished {
+	if !t.hasPublished && !t.fetchOutputParts() {
+		return
+	}
+	if outputs := slices.Concat(a.Outputs, a.OutputParts); len(outputs) > 0 && !t.hasPublished {
 		t.hasPublished = true
 		digest := t.n.store.addUnreported(content{producer: a.Task.JobId})
-		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Artifact: a.Outputs[0].Artifact, Name: "out", ManifestSha256: digest, SizeBytes: 1, Files: 1})
+		t.n.store.addAndReport(&pb.Checkpoint{JobId: a.Task.JobId, Epoch: a.Task.Epoch, Rank: a.Task.Rank, Artifact: outputs[0].Artifact,
+			Name: "out", ManifestSha256: digest, SizeBytes: 1, Files: 1})
 	}
 	if a.JobName == writingJob {
 		t.storeWrittenFiles()
@@ -317,6 +321,24 @@ func (t *task) publishAndExit() {
 	if t.isContentAcknowledged() {
 		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED, SavesStored: a.Attempt.CheckpointTrees})
 	}
+}
+
+// fetchOutputParts reports whether the node has the files of all other tasks of a merged output.
+func (t *task) fetchOutputParts() bool {
+	if t.Assignment.OutputMerge == nil || t.n.agent == nil {
+		return t.Assignment.OutputMerge == nil
+	}
+	merge := t.n.agent.Assigned[t.id()].GetOutputMerge()
+	if !merge.GetReady() {
+		return false
+	}
+	if !slices.ContainsFunc(merge.Parts, func(part *pb.OutputPart) bool { return !t.n.store.fetch(part.Content) }) {
+		return true
+	}
+	if t.n.c.HappensAboutEvery(stagingTimeout) {
+		t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 1, Blameless: true, Reason: "a part is unavailable"})
+	}
+	return false
 }
 
 // storeWrittenFiles stores the task's working directory once.
