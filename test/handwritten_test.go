@@ -15,7 +15,7 @@ var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/daemon/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
 	"cmd/llmos/daemon/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",
 	"cmd/llmos/slurmcli/sbatch.go":                       "batch scripts, which run byte by byte as they are",
-	"cmd/llmos/cli/jobsubmit/submission.go":              "the start of a command, which can be a binary",
+	"cmd/llmos/cli/jobsubmit/slurm_scripts.go":           "the start of a command, which can be a binary",
 	"cmd/llmos/setup/binary.go":                          "llmos binaries and release archives",
 	"cmd/llmos/cli/inspectcmd/tensorboard_copy.go":       "TensorBoard's binary event files",
 	"cmd/llmos/daemon/daemonutil/init_linux.go":          "/proc/1/comm, which the kernel writes",

@@ -206,6 +206,7 @@ var taskVariables = map[string][]envRow{
 var jobVariables = []envRow{
 	{"UV_DEFAULT_INDEX UV_INDEX_URL UV_INDEX UV_EXTRA_INDEX_URL UV_FIND_LINKS UV_CONSTRAINT UV_BUILD_CONSTRAINT UV_INSECURE_HOST PIP_CONFIG_FILE", "",
 		"llmos applies the setting when it installs the job's dependencies, [with either pip or uv](../jobs/dependencies.md#pip-and-uv-settings). The same holds for the `PIP_` variables, such as `PIP_INDEX_URL`."},
+	{"BUILD_IGNORES_FOR_LLMOS", "", "A new value of a listed variable does not repeat a [build that runs a tool](builds.md#build-tools)."},
 	{"OMP_PROC_BIND OMP_PLACES GOMP_CPU_AFFINITY KMP_AFFINITY", "", "llmos does not pin the task to the CPUs that are closest to the task's GPUs."},
 	{"RAY_DEFAULT_OBJECT_STORE_MEMORY_PROPORTION", "", "In a [Ray job](../jobs/ray.md#resources), llmos gives this share of each task's memory to Ray's object store. The default is 0.3."},
 	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect the variable's library (Hugging Face or Triton) to the [shared cache](#caches)."},
