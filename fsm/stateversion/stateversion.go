@@ -193,5 +193,6 @@ const (
 	// CompleteOutputs fails a task with an unstored output, merges the outputs of a role's tasks, moves tags
 	// when a job succeeds, and fails a job whose input would omit the output of a dependency.
 	CompleteOutputs = 11
+	TaskUmask       = 11 // RoleSpec.umask
 	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user
 )

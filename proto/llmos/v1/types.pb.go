@@ -2928,7 +2928,9 @@ type RoleSpec struct {
 	// submitted the job. The server sets this field at submission and ignores the submitted value.
 	NotRoot bool `protobuf:"varint,2100,opt,name=not_root,json=notRoot,proto3" json:"not_root,omitempty"`
 	// Volumes that the task mounts. The job must have only one task.
-	Volumes       []*VolumeMount `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Volumes []*VolumeMount `protobuf:"bytes,3300,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The umask of the task's processes, as octal digits. Empty means 022.
+	Umask         string `protobuf:"bytes,3800,opt,name=umask,proto3" json:"umask,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3129,6 +3131,13 @@ func (x *RoleSpec) GetVolumes() []*VolumeMount {
 		return x.Volumes
 	}
 	return nil
+}
+
+func (x *RoleSpec) GetUmask() string {
+	if x != nil {
+		return x.Umask
+	}
+	return ""
 }
 
 // VolumeMount gives a task the files of a volume.
@@ -10544,7 +10553,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02of\x18\x01 \x03(\v2\x0e.llmos.v1.ExprB\x05\x88\x99\x19\x80 R\x02of\"K\n" +
 	"\tExprMatch\x12\x18\n" +
 	"\x03key\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03key\x12$\n" +
-	"\x06values\x18\x02 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x06values\"\x9b\b\n" +
+	"\x06values\x18\x02 \x03(\tB\f\x80\x99\x19\x80\x80@\x88\x99\x19\x80\xb5\x18R\x06values\"\xbd\b\n" +
 	"\bRoleSpec\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12&\n" +
@@ -10573,7 +10582,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\tauxiliary\x185 \x01(\bB\x04\xc0\xf3\x18\aR\tauxiliary\x12 \n" +
 	"\bnot_root\x18\xb4\x10 \x01(\bB\x04\xc0\xf3\x18\tR\anotRoot\x12;\n" +
 	"\avolumes\x18\xe4\x19 \x03(\v2\x15.llmos.v1.VolumeMountB\t\xc0\xf3\x18\n" +
-	"\x88\x99\x19\x80 R\avolumes\x1a6\n" +
+	"\x88\x99\x19\x80 R\avolumes\x12 \n" +
+	"\x05umask\x18\xd8\x1d \x01(\tB\t\xc0\xf3\x18\v\x80\x99\x19\x80 R\x05umask\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
