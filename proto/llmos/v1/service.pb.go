@@ -290,9 +290,12 @@ type ServiceOwner struct {
 	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // Name of the service within the job.
 	// For each stable address of the service, the ID of the replica to which the address leads, or "".
-	Slots         []string   `protobuf:"bytes,3,rep,name=slots,proto3" json:"slots,omitempty"`
-	Key           *AccessKey `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`                                  // The API key of the job's tasks. Unset until the job is placed.
-	KeyRevoked    bool       `protobuf:"varint,5,opt,name=key_revoked,json=keyRevoked,proto3" json:"key_revoked,omitempty"` // If true, key stays unset.
+	Slots      []string   `protobuf:"bytes,3,rep,name=slots,proto3" json:"slots,omitempty"`
+	Key        *AccessKey `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`                                  // The API key of the job's tasks. Unset until the job is placed.
+	KeyRevoked bool       `protobuf:"varint,5,opt,name=key_revoked,json=keyRevoked,proto3" json:"key_revoked,omitempty"` // If true, key stays unset.
+	// If true, the job's shim authenticates to replicas, and uses TLS to gateways. The shim of a job that
+	// was submitted before state version 11 may support neither.
+	Guarded       bool `protobuf:"varint,3780,opt,name=guarded,proto3" json:"guarded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -358,6 +361,13 @@ func (x *ServiceOwner) GetKey() *AccessKey {
 func (x *ServiceOwner) GetKeyRevoked() bool {
 	if x != nil {
 		return x.KeyRevoked
+	}
+	return false
+}
+
+func (x *ServiceOwner) GetGuarded() bool {
+	if x != nil {
+		return x.Guarded
 	}
 	return false
 }
@@ -2078,8 +2088,10 @@ type ServiceRoutes struct {
 	Queues map[string]*RateLimit `protobuf:"bytes,4,rep,name=queues,proto3" json:"queues,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// If true, gateways watch the adapters of every service and report changes to the leader.
 	RecordsAdapters bool `protobuf:"varint,1300,opt,name=records_adapters,json=recordsAdapters,proto3" json:"records_adapters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The sorted IDs of the keys that other hosts may send over plain HTTP. See ServiceOwner.guarded.
+	PlainHttpKeys []string `protobuf:"bytes,3780,rep,name=plain_http_keys,json=plainHttpKeys,proto3" json:"plain_http_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceRoutes) Reset() {
@@ -2145,6 +2157,13 @@ func (x *ServiceRoutes) GetRecordsAdapters() bool {
 		return x.RecordsAdapters
 	}
 	return false
+}
+
+func (x *ServiceRoutes) GetPlainHttpKeys() []string {
+	if x != nil {
+		return x.PlainHttpKeys
+	}
+	return nil
 }
 
 // ServiceRoute is the routing information for a service.
@@ -2295,7 +2314,9 @@ type Endpoint struct {
 	// If true, addr may not lead to the replica, so the gateway must connect with ConnectReplica.
 	Relayed bool `protobuf:"varint,1400,opt,name=relayed,proto3" json:"relayed,omitempty"`
 	// The weights that the replica has loaded, without their content. Unset if the service follows none.
-	Weights       *WeightVersion `protobuf:"bytes,1700,opt,name=weights,proto3" json:"weights,omitempty"`
+	Weights *WeightVersion `protobuf:"bytes,1700,opt,name=weights,proto3" json:"weights,omitempty"`
+	// If set, the gateway must connect through the guard instead of connecting to addr and metrics_addr.
+	Guard         *GuardAccess `protobuf:"bytes,3780,opt,name=guard,proto3" json:"guard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2407,6 +2428,66 @@ func (x *Endpoint) GetWeights() *WeightVersion {
 	return nil
 }
 
+func (x *Endpoint) GetGuard() *GuardAccess {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
+// GuardAccess lets a client connect to a replica through the shim of the replica's first task.
+type GuardAccess struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Addr          string                 `protobuf:"bytes,1,opt,name=addr,proto3" json:"addr,omitempty"` // host:port on which the shim listens.
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`   // See ReplicaGuard.key.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuardAccess) Reset() {
+	*x = GuardAccess{}
+	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuardAccess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuardAccess) ProtoMessage() {}
+
+func (x *GuardAccess) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuardAccess.ProtoReflect.Descriptor instead.
+func (*GuardAccess) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *GuardAccess) GetAddr() string {
+	if x != nil {
+		return x.Addr
+	}
+	return ""
+}
+
+func (x *GuardAccess) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
 // ReportTrafficRequest is the traffic report that a gateway sends about once per second. Reports
 // are telemetry. The leader writes only the charges and the adapter changes to the Raft log.
 type ReportTrafficRequest struct {
@@ -2437,7 +2518,7 @@ type ReportTrafficRequest struct {
 
 func (x *ReportTrafficRequest) Reset() {
 	*x = ReportTrafficRequest{}
-	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	mi := &file_llmos_v1_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2530,7 @@ func (x *ReportTrafficRequest) String() string {
 func (*ReportTrafficRequest) ProtoMessage() {}
 
 func (x *ReportTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[28]
+	mi := &file_llmos_v1_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2543,7 @@ func (x *ReportTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTrafficRequest.ProtoReflect.Descriptor instead.
 func (*ReportTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReportTrafficRequest) GetGatewayId() string {
@@ -2562,7 +2643,7 @@ type Death struct {
 
 func (x *Death) Reset() {
 	*x = Death{}
-	mi := &file_llmos_v1_service_proto_msgTypes[29]
+	mi := &file_llmos_v1_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2574,7 +2655,7 @@ func (x *Death) String() string {
 func (*Death) ProtoMessage() {}
 
 func (x *Death) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[29]
+	mi := &file_llmos_v1_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2587,7 +2668,7 @@ func (x *Death) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Death.ProtoReflect.Descriptor instead.
 func (*Death) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Death) GetJobId() string {
@@ -2652,7 +2733,7 @@ type ServiceTraffic struct {
 
 func (x *ServiceTraffic) Reset() {
 	*x = ServiceTraffic{}
-	mi := &file_llmos_v1_service_proto_msgTypes[30]
+	mi := &file_llmos_v1_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2745,7 @@ func (x *ServiceTraffic) String() string {
 func (*ServiceTraffic) ProtoMessage() {}
 
 func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[30]
+	mi := &file_llmos_v1_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2758,7 @@ func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceTraffic.ProtoReflect.Descriptor instead.
 func (*ServiceTraffic) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ServiceTraffic) GetJobId() string {
@@ -2760,7 +2841,7 @@ type ReplicaTraffic struct {
 
 func (x *ReplicaTraffic) Reset() {
 	*x = ReplicaTraffic{}
-	mi := &file_llmos_v1_service_proto_msgTypes[31]
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2853,7 @@ func (x *ReplicaTraffic) String() string {
 func (*ReplicaTraffic) ProtoMessage() {}
 
 func (x *ReplicaTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[31]
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2866,7 @@ func (x *ReplicaTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaTraffic.ProtoReflect.Descriptor instead.
 func (*ReplicaTraffic) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReplicaTraffic) GetJobId() string {
@@ -2884,7 +2965,7 @@ type ReportTrafficResponse struct {
 
 func (x *ReportTrafficResponse) Reset() {
 	*x = ReportTrafficResponse{}
-	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +2977,7 @@ func (x *ReportTrafficResponse) String() string {
 func (*ReportTrafficResponse) ProtoMessage() {}
 
 func (x *ReportTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	mi := &file_llmos_v1_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +2990,7 @@ func (x *ReportTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportTrafficResponse.ProtoReflect.Descriptor instead.
 func (*ReportTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReportTrafficResponse) GetGateways() int32 {
@@ -2958,7 +3039,7 @@ type ServiceView struct {
 
 func (x *ServiceView) Reset() {
 	*x = ServiceView{}
-	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3051,7 @@ func (x *ServiceView) String() string {
 func (*ServiceView) ProtoMessage() {}
 
 func (x *ServiceView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[33]
+	mi := &file_llmos_v1_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3064,7 @@ func (x *ServiceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceView.ProtoReflect.Descriptor instead.
 func (*ServiceView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ServiceView) GetOutstanding() int32 {
@@ -3055,7 +3136,7 @@ type NameConflict struct {
 
 func (x *NameConflict) Reset() {
 	*x = NameConflict{}
-	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	mi := &file_llmos_v1_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3067,7 +3148,7 @@ func (x *NameConflict) String() string {
 func (*NameConflict) ProtoMessage() {}
 
 func (x *NameConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[34]
+	mi := &file_llmos_v1_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3080,7 +3161,7 @@ func (x *NameConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameConflict.ProtoReflect.Descriptor instead.
 func (*NameConflict) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NameConflict) GetName() string {
@@ -3116,7 +3197,7 @@ type AdapterName struct {
 
 func (x *AdapterName) Reset() {
 	*x = AdapterName{}
-	mi := &file_llmos_v1_service_proto_msgTypes[35]
+	mi := &file_llmos_v1_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3128,7 +3209,7 @@ func (x *AdapterName) String() string {
 func (*AdapterName) ProtoMessage() {}
 
 func (x *AdapterName) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[35]
+	mi := &file_llmos_v1_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3141,7 +3222,7 @@ func (x *AdapterName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdapterName.ProtoReflect.Descriptor instead.
 func (*AdapterName) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AdapterName) GetName() string {
@@ -3171,7 +3252,7 @@ type ChangeAdapterNames struct {
 
 func (x *ChangeAdapterNames) Reset() {
 	*x = ChangeAdapterNames{}
-	mi := &file_llmos_v1_service_proto_msgTypes[36]
+	mi := &file_llmos_v1_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3183,7 +3264,7 @@ func (x *ChangeAdapterNames) String() string {
 func (*ChangeAdapterNames) ProtoMessage() {}
 
 func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_service_proto_msgTypes[36]
+	mi := &file_llmos_v1_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3196,7 +3277,7 @@ func (x *ChangeAdapterNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAdapterNames.ProtoReflect.Descriptor instead.
 func (*ChangeAdapterNames) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_service_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ChangeAdapterNames) GetJobId() string {
@@ -3239,14 +3320,15 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	" \x01(\v2\x13.llmos.v1.ScaleSpecR\x05scale\x12/\n" +
 	"\atraffic\x18\v \x01(\v2\x15.llmos.v1.TrafficSpecR\atraffic\x12\x19\n" +
 	"\bdrain_ms\x18\f \x01(\x03R\adrainMs\x126\n" +
-	"\aweights\x18\xa4\r \x01(\v2\x15.llmos.v1.WeightsSpecB\x04\xc0\xf3\x18\bR\aweights\"\x9d\x01\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x15.llmos.v1.WeightsSpecB\x04\xc0\xf3\x18\bR\aweights\"\xbe\x01\n" +
 	"\fServiceOwner\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05slots\x18\x03 \x03(\tR\x05slots\x12%\n" +
 	"\x03key\x18\x04 \x01(\v2\x13.llmos.v1.AccessKeyR\x03key\x12%\n" +
 	"\vkey_revoked\x18\x05 \x01(\bB\x04\xc0\xf3\x18\tR\n" +
-	"keyRevoked\"\xf8\x01\n" +
+	"keyRevoked\x12\x1f\n" +
+	"\aguarded\x18\xc4\x1d \x01(\bB\x04\xc0\xf3\x18\vR\aguarded\"\xf8\x01\n" +
 	"\x05Probe\x12#\n" +
 	"\thttp_path\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\bhttpPath\x12\x10\n" +
 	"\x03tcp\x18\x02 \x01(\bR\x03tcp\x12&\n" +
@@ -3387,14 +3469,15 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\"5\n" +
 	"\x12WatchRoutesRequest\x12\x1f\n" +
 	"\vafter_index\x18\x01 \x01(\x04R\n" +
-	"afterIndex\"\xb7\x02\n" +
+	"afterIndex\"\xe0\x02\n" +
 	"\rServiceRoutes\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12.\n" +
 	"\x06routes\x18\x02 \x03(\v2\x16.llmos.v1.ServiceRouteR\x06routes\x12'\n" +
 	"\x04keys\x18\x03 \x03(\v2\x13.llmos.v1.AccessKeyR\x04keys\x12;\n" +
 	"\x06queues\x18\x04 \x03(\v2#.llmos.v1.ServiceRoutes.QueuesEntryR\x06queues\x12*\n" +
 	"\x10records_adapters\x18\x94\n" +
-	" \x01(\bR\x0frecordsAdapters\x1aN\n" +
+	" \x01(\bR\x0frecordsAdapters\x12'\n" +
+	"\x0fplain_http_keys\x18\xc4\x1d \x03(\tR\rplainHttpKeys\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
 	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\x99\x03\n" +
@@ -3410,7 +3493,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\badapters\x18\a \x03(\tR\badapters\x12;\n" +
 	"\radapter_names\x18\x94\n" +
 	" \x03(\v2\x15.llmos.v1.AdapterNameR\fadapterNames\x12\x1a\n" +
-	"\bowner_id\x18\xa4\r \x01(\tR\aownerId\"\xd4\x02\n" +
+	"\bowner_id\x18\xa4\r \x01(\tR\aownerId\"\x82\x03\n" +
 	"\bEndpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -3424,7 +3507,11 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\fengine_model\x18\b \x01(\tR\vengineModel\x12\x19\n" +
 	"\arelayed\x18\xf8\n" +
 	" \x01(\bR\arelayed\x122\n" +
-	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\"\xd3\x04\n" +
+	"\aweights\x18\xa4\r \x01(\v2\x17.llmos.v1.WeightVersionR\aweights\x12,\n" +
+	"\x05guard\x18\xc4\x1d \x01(\v2\x15.llmos.v1.GuardAccessR\x05guard\"9\n" +
+	"\vGuardAccess\x12\x12\n" +
+	"\x04addr\x18\x01 \x01(\tR\x04addr\x12\x16\n" +
+	"\x03key\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\x03key\"\xd3\x04\n" +
 	"\x14ReportTrafficRequest\x12$\n" +
 	"\n" +
 	"gateway_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\tgatewayId\x12\x14\n" +
@@ -3528,7 +3615,7 @@ func file_llmos_v1_service_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_llmos_v1_service_proto_goTypes = []any{
 	(RolloutState)(0),               // 0: llmos.v1.RolloutState
 	(ScaleMetricState)(0),           // 1: llmos.v1.ScaleMetricState
@@ -3560,21 +3647,22 @@ var file_llmos_v1_service_proto_goTypes = []any{
 	(*ServiceRoutes)(nil),           // 27: llmos.v1.ServiceRoutes
 	(*ServiceRoute)(nil),            // 28: llmos.v1.ServiceRoute
 	(*Endpoint)(nil),                // 29: llmos.v1.Endpoint
-	(*ReportTrafficRequest)(nil),    // 30: llmos.v1.ReportTrafficRequest
-	(*Death)(nil),                   // 31: llmos.v1.Death
-	(*ServiceTraffic)(nil),          // 32: llmos.v1.ServiceTraffic
-	(*ReplicaTraffic)(nil),          // 33: llmos.v1.ReplicaTraffic
-	(*ReportTrafficResponse)(nil),   // 34: llmos.v1.ReportTrafficResponse
-	(*ServiceView)(nil),             // 35: llmos.v1.ServiceView
-	(*NameConflict)(nil),            // 36: llmos.v1.NameConflict
-	(*AdapterName)(nil),             // 37: llmos.v1.AdapterName
-	(*ChangeAdapterNames)(nil),      // 38: llmos.v1.ChangeAdapterNames
-	nil,                             // 39: llmos.v1.ServiceRoutes.QueuesEntry
-	nil,                             // 40: llmos.v1.ReportTrafficRequest.SpentEntry
-	nil,                             // 41: llmos.v1.ReportTrafficResponse.SpentEntry
-	(*WeightsSpec)(nil),             // 42: llmos.v1.WeightsSpec
-	(*ReplicaWeights)(nil),          // 43: llmos.v1.ReplicaWeights
-	(*WeightVersion)(nil),           // 44: llmos.v1.WeightVersion
+	(*GuardAccess)(nil),             // 30: llmos.v1.GuardAccess
+	(*ReportTrafficRequest)(nil),    // 31: llmos.v1.ReportTrafficRequest
+	(*Death)(nil),                   // 32: llmos.v1.Death
+	(*ServiceTraffic)(nil),          // 33: llmos.v1.ServiceTraffic
+	(*ReplicaTraffic)(nil),          // 34: llmos.v1.ReplicaTraffic
+	(*ReportTrafficResponse)(nil),   // 35: llmos.v1.ReportTrafficResponse
+	(*ServiceView)(nil),             // 36: llmos.v1.ServiceView
+	(*NameConflict)(nil),            // 37: llmos.v1.NameConflict
+	(*AdapterName)(nil),             // 38: llmos.v1.AdapterName
+	(*ChangeAdapterNames)(nil),      // 39: llmos.v1.ChangeAdapterNames
+	nil,                             // 40: llmos.v1.ServiceRoutes.QueuesEntry
+	nil,                             // 41: llmos.v1.ReportTrafficRequest.SpentEntry
+	nil,                             // 42: llmos.v1.ReportTrafficResponse.SpentEntry
+	(*WeightsSpec)(nil),             // 43: llmos.v1.WeightsSpec
+	(*ReplicaWeights)(nil),          // 44: llmos.v1.ReplicaWeights
+	(*WeightVersion)(nil),           // 45: llmos.v1.WeightVersion
 }
 var file_llmos_v1_service_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
@@ -3583,9 +3671,9 @@ var file_llmos_v1_service_proto_depIdxs = []int32{
 	5,  // 3: llmos.v1.ServiceSpec.rollout:type_name -> llmos.v1.RolloutSpec
 	6,  // 4: llmos.v1.ServiceSpec.scale:type_name -> llmos.v1.ScaleSpec
 	7,  // 5: llmos.v1.ServiceSpec.traffic:type_name -> llmos.v1.TrafficSpec
-	42, // 6: llmos.v1.ServiceSpec.weights:type_name -> llmos.v1.WeightsSpec
+	43, // 6: llmos.v1.ServiceSpec.weights:type_name -> llmos.v1.WeightsSpec
 	11, // 7: llmos.v1.ServiceOwner.key:type_name -> llmos.v1.AccessKey
-	43, // 8: llmos.v1.ReplicaStatus.weights:type_name -> llmos.v1.ReplicaWeights
+	44, // 8: llmos.v1.ReplicaStatus.weights:type_name -> llmos.v1.ReplicaWeights
 	0,  // 9: llmos.v1.ChangeReplicas.rollout:type_name -> llmos.v1.RolloutState
 	13, // 10: llmos.v1.AccessKey.limit:type_name -> llmos.v1.RateLimit
 	12, // 11: llmos.v1.AccessKey.personal:type_name -> llmos.v1.PersonalKey
@@ -3596,30 +3684,31 @@ var file_llmos_v1_service_proto_depIdxs = []int32{
 	11, // 16: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
 	28, // 17: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
 	11, // 18: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
-	39, // 19: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
+	40, // 19: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
 	2,  // 20: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
 	29, // 21: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
-	36, // 22: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
-	37, // 23: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
-	44, // 24: llmos.v1.Endpoint.weights:type_name -> llmos.v1.WeightVersion
-	32, // 25: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
-	17, // 26: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
-	40, // 27: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
-	31, // 28: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	38, // 29: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
-	31, // 30: llmos.v1.Death.before:type_name -> llmos.v1.Death
-	33, // 31: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	41, // 32: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	31, // 33: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	1,  // 34: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
-	13, // 35: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	13, // 36: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	13, // 37: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	38, // [38:38] is the sub-list for method output_type
-	38, // [38:38] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	37, // 22: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
+	38, // 23: llmos.v1.ServiceRoute.adapter_names:type_name -> llmos.v1.AdapterName
+	45, // 24: llmos.v1.Endpoint.weights:type_name -> llmos.v1.WeightVersion
+	30, // 25: llmos.v1.Endpoint.guard:type_name -> llmos.v1.GuardAccess
+	33, // 26: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
+	17, // 27: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
+	41, // 28: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
+	32, // 29: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
+	39, // 30: llmos.v1.ReportTrafficRequest.adapter_changes:type_name -> llmos.v1.ChangeAdapterNames
+	32, // 31: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	34, // 32: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	42, // 33: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	32, // 34: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	1,  // 35: llmos.v1.ServiceView.scale_metric:type_name -> llmos.v1.ScaleMetricState
+	13, // 36: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	13, // 37: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	13, // 38: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }
@@ -3637,7 +3726,7 @@ func file_llmos_v1_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_service_proto_rawDesc), len(file_llmos_v1_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1924,6 +1924,7 @@ type Assignment struct {
 	// Empty for the first task of a role.
 	OutputParts   []*OutputSpec `protobuf:"bytes,3740,rep,name=output_parts,json=outputParts,proto3" json:"output_parts,omitempty"`
 	OutputMerge   *OutputMerge  `protobuf:"bytes,3741,opt,name=output_merge,json=outputMerge,proto3" json:"output_merge,omitempty"` // Set for the first task of a role that has merged outputs and other tasks.
+	Guard         *ReplicaGuard `protobuf:"bytes,3780,opt,name=guard,proto3" json:"guard,omitempty"`                                // Set for the tasks of a replica that has a guard port.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2357,6 +2358,90 @@ func (x *Assignment) GetOutputMerge() *OutputMerge {
 	return nil
 }
 
+func (x *Assignment) GetGuard() *ReplicaGuard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
+// ReplicaGuard restricts the connections to a task of a replica.
+type ReplicaGuard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`                                            // The port on which the shim accepts the clients that have the key. 0 for ranks above 0.
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                                               // Only the gateways and the job that owns the service also get the key.
+	PrivatePorts  []int32                `protobuf:"varint,3,rep,packed,name=private_ports,json=privatePorts,proto3" json:"private_ports,omitempty"` // The task's ports that other hosts and other tasks must not reach directly.
+	RankHosts     []string               `protobuf:"bytes,4,rep,name=rank_hosts,json=rankHosts,proto3" json:"rank_hosts,omitempty"`                  // The hosts of the replica's other tasks, which may reach the private ports.
+	SharesNode    bool                   `protobuf:"varint,5,opt,name=shares_node,json=sharesNode,proto3" json:"shares_node,omitempty"`              // If true, another task of the replica runs on the same node, so all local tasks may reach them.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplicaGuard) Reset() {
+	*x = ReplicaGuard{}
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplicaGuard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplicaGuard) ProtoMessage() {}
+
+func (x *ReplicaGuard) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplicaGuard.ProtoReflect.Descriptor instead.
+func (*ReplicaGuard) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ReplicaGuard) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *ReplicaGuard) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ReplicaGuard) GetPrivatePorts() []int32 {
+	if x != nil {
+		return x.PrivatePorts
+	}
+	return nil
+}
+
+func (x *ReplicaGuard) GetRankHosts() []string {
+	if x != nil {
+		return x.RankHosts
+	}
+	return nil
+}
+
+func (x *ReplicaGuard) GetSharesNode() bool {
+	if x != nil {
+		return x.SharesNode
+	}
+	return false
+}
+
 // OutputMerge lists the parts that a role's first task adds to its outputs.
 type OutputMerge struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2368,7 +2453,7 @@ type OutputMerge struct {
 
 func (x *OutputMerge) Reset() {
 	*x = OutputMerge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2380,7 +2465,7 @@ func (x *OutputMerge) String() string {
 func (*OutputMerge) ProtoMessage() {}
 
 func (x *OutputMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[20]
+	mi := &file_llmos_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2393,7 +2478,7 @@ func (x *OutputMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputMerge.ProtoReflect.Descriptor instead.
 func (*OutputMerge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *OutputMerge) GetReady() bool {
@@ -2422,7 +2507,7 @@ type OutputPart struct {
 
 func (x *OutputPart) Reset() {
 	*x = OutputPart{}
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2434,7 +2519,7 @@ func (x *OutputPart) String() string {
 func (*OutputPart) ProtoMessage() {}
 
 func (x *OutputPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[21]
+	mi := &file_llmos_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2447,7 +2532,7 @@ func (x *OutputPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputPart.ProtoReflect.Descriptor instead.
 func (*OutputPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *OutputPart) GetArtifact() string {
@@ -2491,7 +2576,7 @@ type AssignedVolume struct {
 
 func (x *AssignedVolume) Reset() {
 	*x = AssignedVolume{}
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2588,7 @@ func (x *AssignedVolume) String() string {
 func (*AssignedVolume) ProtoMessage() {}
 
 func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[22]
+	mi := &file_llmos_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2601,7 @@ func (x *AssignedVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedVolume.ProtoReflect.Descriptor instead.
 func (*AssignedVolume) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AssignedVolume) GetDefinition() *VolumeDefinition {
@@ -2609,7 +2694,7 @@ type PeerHosts struct {
 
 func (x *PeerHosts) Reset() {
 	*x = PeerHosts{}
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2706,7 @@ func (x *PeerHosts) String() string {
 func (*PeerHosts) ProtoMessage() {}
 
 func (x *PeerHosts) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[23]
+	mi := &file_llmos_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2719,7 @@ func (x *PeerHosts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerHosts.ProtoReflect.Descriptor instead.
 func (*PeerHosts) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PeerHosts) GetHosts() []string {
@@ -2667,7 +2752,7 @@ type GangList struct {
 
 func (x *GangList) Reset() {
 	*x = GangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2679,7 +2764,7 @@ func (x *GangList) String() string {
 func (*GangList) ProtoMessage() {}
 
 func (x *GangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[24]
+	mi := &file_llmos_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2692,7 +2777,7 @@ func (x *GangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangList.ProtoReflect.Descriptor instead.
 func (*GangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GangList) GetSalt() []byte {
@@ -2762,7 +2847,7 @@ type FrameworkPeers struct {
 
 func (x *FrameworkPeers) Reset() {
 	*x = FrameworkPeers{}
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2859,7 @@ func (x *FrameworkPeers) String() string {
 func (*FrameworkPeers) ProtoMessage() {}
 
 func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[25]
+	mi := &file_llmos_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2872,7 @@ func (x *FrameworkPeers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrameworkPeers.ProtoReflect.Descriptor instead.
 func (*FrameworkPeers) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FrameworkPeers) GetFramework() Framework {
@@ -2820,7 +2905,7 @@ type GangListRef struct {
 
 func (x *GangListRef) Reset() {
 	*x = GangListRef{}
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +2917,7 @@ func (x *GangListRef) String() string {
 func (*GangListRef) ProtoMessage() {}
 
 func (x *GangListRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[26]
+	mi := &file_llmos_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +2930,7 @@ func (x *GangListRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRef.ProtoReflect.Descriptor instead.
 func (*GangListRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GangListRef) GetSha256() []byte {
@@ -2881,7 +2966,7 @@ type GangListRequest struct {
 
 func (x *GangListRequest) Reset() {
 	*x = GangListRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2893,7 +2978,7 @@ func (x *GangListRequest) String() string {
 func (*GangListRequest) ProtoMessage() {}
 
 func (x *GangListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[27]
+	mi := &file_llmos_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2906,7 +2991,7 @@ func (x *GangListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangListRequest.ProtoReflect.Descriptor instead.
 func (*GangListRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GangListRequest) GetJobId() string {
@@ -2942,7 +3027,7 @@ type EncodedGangList struct {
 
 func (x *EncodedGangList) Reset() {
 	*x = EncodedGangList{}
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2954,7 +3039,7 @@ func (x *EncodedGangList) String() string {
 func (*EncodedGangList) ProtoMessage() {}
 
 func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[28]
+	mi := &file_llmos_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2967,7 +3052,7 @@ func (x *EncodedGangList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncodedGangList.ProtoReflect.Descriptor instead.
 func (*EncodedGangList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EncodedGangList) GetJobId() string {
@@ -2998,14 +3083,16 @@ type ServiceAccess struct {
 	GatewayUrl string                 `protobuf:"bytes,2,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`
 	Services   []*ServiceAddresses    `protobuf:"bytes,3,rep,name=services,proto3" json:"services,omitempty"`
 	// For rank 0, the ports behind the addresses. The targets change while the task runs.
-	Forwards      []*PortForward `protobuf:"bytes,4,rep,name=forwards,proto3" json:"forwards,omitempty"`
+	Forwards []*PortForward `protobuf:"bytes,4,rep,name=forwards,proto3" json:"forwards,omitempty"`
+	// For rank 0, the hosts of the job and its replicas. Other hosts cannot use a port that leads to a replica.
+	ClientHosts   []string `protobuf:"bytes,3780,rep,name=client_hosts,json=clientHosts,proto3" json:"client_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceAccess) Reset() {
 	*x = ServiceAccess{}
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3017,7 +3104,7 @@ func (x *ServiceAccess) String() string {
 func (*ServiceAccess) ProtoMessage() {}
 
 func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[29]
+	mi := &file_llmos_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3030,7 +3117,7 @@ func (x *ServiceAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAccess.ProtoReflect.Descriptor instead.
 func (*ServiceAccess) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ServiceAccess) GetKey() string {
@@ -3061,6 +3148,13 @@ func (x *ServiceAccess) GetForwards() []*PortForward {
 	return nil
 }
 
+func (x *ServiceAccess) GetClientHosts() []string {
+	if x != nil {
+		return x.ClientHosts
+	}
+	return nil
+}
+
 // ServiceAddresses lists the stable addresses of a service's replicas.
 type ServiceAddresses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3073,7 +3167,7 @@ type ServiceAddresses struct {
 
 func (x *ServiceAddresses) Reset() {
 	*x = ServiceAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3179,7 @@ func (x *ServiceAddresses) String() string {
 func (*ServiceAddresses) ProtoMessage() {}
 
 func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[30]
+	mi := &file_llmos_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3192,7 @@ func (x *ServiceAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceAddresses.ProtoReflect.Descriptor instead.
 func (*ServiceAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ServiceAddresses) GetName() string {
@@ -3128,14 +3222,15 @@ type PortForward struct {
 	Port    int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
 	Targets []string               `protobuf:"bytes,2,rep,name=targets,proto3" json:"targets,omitempty"` // A connection goes to the first address that accepts it.
 	// If set, the targets are gateways, and the connections to them use TLS with these PEM CA certificates.
-	GatewayCa     string `protobuf:"bytes,3710,opt,name=gateway_ca,json=gatewayCa,proto3" json:"gateway_ca,omitempty"`
+	GatewayCa     string       `protobuf:"bytes,3710,opt,name=gateway_ca,json=gatewayCa,proto3" json:"gateway_ca,omitempty"`
+	Guard         *GuardAccess `protobuf:"bytes,3780,opt,name=guard,proto3" json:"guard,omitempty"` // If set, the target is a replica, and the connections to it pass through its guard.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3242,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[31]
+	mi := &file_llmos_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3255,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PortForward) GetPort() int32 {
@@ -3184,6 +3279,13 @@ func (x *PortForward) GetGatewayCa() string {
 	return ""
 }
 
+func (x *PortForward) GetGuard() *GuardAccess {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
 // AssignedWeights lists the weight versions of a replica's task. They change while the task runs.
 type AssignedWeights struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -3198,7 +3300,7 @@ type AssignedWeights struct {
 
 func (x *AssignedWeights) Reset() {
 	*x = AssignedWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3312,7 @@ func (x *AssignedWeights) String() string {
 func (*AssignedWeights) ProtoMessage() {}
 
 func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[32]
+	mi := &file_llmos_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3325,7 @@ func (x *AssignedWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedWeights.ProtoReflect.Descriptor instead.
 func (*AssignedWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AssignedWeights) GetTarget() *HeldWeights {
@@ -3265,7 +3367,7 @@ type HeldWeights struct {
 
 func (x *HeldWeights) Reset() {
 	*x = HeldWeights{}
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3379,7 @@ func (x *HeldWeights) String() string {
 func (*HeldWeights) ProtoMessage() {}
 
 func (x *HeldWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[33]
+	mi := &file_llmos_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3392,7 @@ func (x *HeldWeights) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldWeights.ProtoReflect.Descriptor instead.
 func (*HeldWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HeldWeights) GetVersion() *WeightVersion {
@@ -3324,7 +3426,7 @@ type RankGroup struct {
 
 func (x *RankGroup) Reset() {
 	*x = RankGroup{}
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3438,7 @@ func (x *RankGroup) String() string {
 func (*RankGroup) ProtoMessage() {}
 
 func (x *RankGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[34]
+	mi := &file_llmos_v1_session_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3451,7 @@ func (x *RankGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankGroup.ProtoReflect.Descriptor instead.
 func (*RankGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RankGroup) GetRank() int32 {
@@ -3417,7 +3519,7 @@ type RoleAddresses struct {
 
 func (x *RoleAddresses) Reset() {
 	*x = RoleAddresses{}
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3531,7 @@ func (x *RoleAddresses) String() string {
 func (*RoleAddresses) ProtoMessage() {}
 
 func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[35]
+	mi := &file_llmos_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3544,7 @@ func (x *RoleAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleAddresses.ProtoReflect.Descriptor instead.
 func (*RoleAddresses) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RoleAddresses) GetRole() string {
@@ -3496,7 +3598,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3610,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[36]
+	mi := &file_llmos_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3623,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Standing) GetConfined() bool {
@@ -3562,7 +3664,7 @@ type AssignedInput struct {
 
 func (x *AssignedInput) Reset() {
 	*x = AssignedInput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3574,7 +3676,7 @@ func (x *AssignedInput) String() string {
 func (*AssignedInput) ProtoMessage() {}
 
 func (x *AssignedInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[37]
+	mi := &file_llmos_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3587,7 +3689,7 @@ func (x *AssignedInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignedInput.ProtoReflect.Descriptor instead.
 func (*AssignedInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AssignedInput) GetPath() string {
@@ -3652,7 +3754,7 @@ type ArrayOutput struct {
 
 func (x *ArrayOutput) Reset() {
 	*x = ArrayOutput{}
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3766,7 @@ func (x *ArrayOutput) String() string {
 func (*ArrayOutput) ProtoMessage() {}
 
 func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[38]
+	mi := &file_llmos_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3779,7 @@ func (x *ArrayOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutput.ProtoReflect.Descriptor instead.
 func (*ArrayOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ArrayOutput) GetName() string {
@@ -3723,7 +3825,7 @@ type ArrayOutputPart struct {
 
 func (x *ArrayOutputPart) Reset() {
 	*x = ArrayOutputPart{}
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3837,7 @@ func (x *ArrayOutputPart) String() string {
 func (*ArrayOutputPart) ProtoMessage() {}
 
 func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[39]
+	mi := &file_llmos_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3850,7 @@ func (x *ArrayOutputPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayOutputPart.ProtoReflect.Descriptor instead.
 func (*ArrayOutputPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ArrayOutputPart) GetIndex() int32 {
@@ -3811,7 +3913,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +3925,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[40]
+	mi := &file_llmos_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +3938,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Peer) GetRole() string {
@@ -3887,7 +3989,7 @@ type Acknowledge struct {
 
 func (x *Acknowledge) Reset() {
 	*x = Acknowledge{}
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4001,7 @@ func (x *Acknowledge) String() string {
 func (*Acknowledge) ProtoMessage() {}
 
 func (x *Acknowledge) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[41]
+	mi := &file_llmos_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4014,7 @@ func (x *Acknowledge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledge.ProtoReflect.Descriptor instead.
 func (*Acknowledge) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Acknowledge) GetSeq() uint64 {
@@ -3941,7 +4043,7 @@ type SummonRequest struct {
 
 func (x *SummonRequest) Reset() {
 	*x = SummonRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3953,7 +4055,7 @@ func (x *SummonRequest) String() string {
 func (*SummonRequest) ProtoMessage() {}
 
 func (x *SummonRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[42]
+	mi := &file_llmos_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3966,7 +4068,7 @@ func (x *SummonRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonRequest.ProtoReflect.Descriptor instead.
 func (*SummonRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SummonRequest) GetAddr() string {
@@ -4002,7 +4104,7 @@ type SummonResponse struct {
 
 func (x *SummonResponse) Reset() {
 	*x = SummonResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4014,7 +4116,7 @@ func (x *SummonResponse) String() string {
 func (*SummonResponse) ProtoMessage() {}
 
 func (x *SummonResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[43]
+	mi := &file_llmos_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4129,7 @@ func (x *SummonResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SummonResponse.ProtoReflect.Descriptor instead.
 func (*SummonResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SummonResponse) GetGeneration() uint64 {
@@ -4057,7 +4159,7 @@ type KeepLogsRequest struct {
 
 func (x *KeepLogsRequest) Reset() {
 	*x = KeepLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4069,7 +4171,7 @@ func (x *KeepLogsRequest) String() string {
 func (*KeepLogsRequest) ProtoMessage() {}
 
 func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[44]
+	mi := &file_llmos_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4082,7 +4184,7 @@ func (x *KeepLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsRequest.ProtoReflect.Descriptor instead.
 func (*KeepLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *KeepLogsRequest) GetPieces() []*LogPiece {
@@ -4122,7 +4224,7 @@ type LogPiece struct {
 
 func (x *LogPiece) Reset() {
 	*x = LogPiece{}
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4236,7 @@ func (x *LogPiece) String() string {
 func (*LogPiece) ProtoMessage() {}
 
 func (x *LogPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[45]
+	mi := &file_llmos_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4249,7 @@ func (x *LogPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPiece.ProtoReflect.Descriptor instead.
 func (*LogPiece) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *LogPiece) GetTaskId() string {
@@ -4218,7 +4320,7 @@ type KeepLogsResponse struct {
 
 func (x *KeepLogsResponse) Reset() {
 	*x = KeepLogsResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4230,7 +4332,7 @@ func (x *KeepLogsResponse) String() string {
 func (*KeepLogsResponse) ProtoMessage() {}
 
 func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[46]
+	mi := &file_llmos_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4243,7 +4345,7 @@ func (x *KeepLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogsResponse.ProtoReflect.Descriptor instead.
 func (*KeepLogsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *KeepLogsResponse) GetKept() []int64 {
@@ -4262,7 +4364,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4274,7 +4376,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[47]
+	mi := &file_llmos_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4287,7 +4389,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 // ProbeData is filler data for measuring a network path.
@@ -4300,7 +4402,7 @@ type ProbeData struct {
 
 func (x *ProbeData) Reset() {
 	*x = ProbeData{}
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4414,7 @@ func (x *ProbeData) String() string {
 func (*ProbeData) ProtoMessage() {}
 
 func (x *ProbeData) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[48]
+	mi := &file_llmos_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4427,7 @@ func (x *ProbeData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeData.ProtoReflect.Descriptor instead.
 func (*ProbeData) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ProbeData) GetData() []byte {
@@ -4352,7 +4454,7 @@ type DivideGPURequest struct {
 
 func (x *DivideGPURequest) Reset() {
 	*x = DivideGPURequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4466,7 @@ func (x *DivideGPURequest) String() string {
 func (*DivideGPURequest) ProtoMessage() {}
 
 func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[49]
+	mi := &file_llmos_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4479,7 @@ func (x *DivideGPURequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPURequest.ProtoReflect.Descriptor instead.
 func (*DivideGPURequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DivideGPURequest) GetNodeId() string {
@@ -4410,7 +4512,7 @@ type DivideGPUResponse struct {
 
 func (x *DivideGPUResponse) Reset() {
 	*x = DivideGPUResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4422,7 +4524,7 @@ func (x *DivideGPUResponse) String() string {
 func (*DivideGPUResponse) ProtoMessage() {}
 
 func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[50]
+	mi := &file_llmos_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4435,7 +4537,7 @@ func (x *DivideGPUResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DivideGPUResponse.ProtoReflect.Descriptor instead.
 func (*DivideGPUResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DivideGPUResponse) GetDevices() []*Device {
@@ -4457,7 +4559,7 @@ type RepairNodeRequest struct {
 
 func (x *RepairNodeRequest) Reset() {
 	*x = RepairNodeRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +4571,7 @@ func (x *RepairNodeRequest) String() string {
 func (*RepairNodeRequest) ProtoMessage() {}
 
 func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[51]
+	mi := &file_llmos_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +4584,7 @@ func (x *RepairNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeRequest.ProtoReflect.Descriptor instead.
 func (*RepairNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RepairNodeRequest) GetNodeId() string {
@@ -4508,7 +4610,7 @@ type RepairNodeResponse struct {
 
 func (x *RepairNodeResponse) Reset() {
 	*x = RepairNodeResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4520,7 +4622,7 @@ func (x *RepairNodeResponse) String() string {
 func (*RepairNodeResponse) ProtoMessage() {}
 
 func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[52]
+	mi := &file_llmos_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4533,7 +4635,7 @@ func (x *RepairNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairNodeResponse.ProtoReflect.Descriptor instead.
 func (*RepairNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RepairNodeResponse) GetCleared() []string {
@@ -4584,7 +4686,7 @@ type ReadLogsRequest struct {
 
 func (x *ReadLogsRequest) Reset() {
 	*x = ReadLogsRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4596,7 +4698,7 @@ func (x *ReadLogsRequest) String() string {
 func (*ReadLogsRequest) ProtoMessage() {}
 
 func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[53]
+	mi := &file_llmos_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4609,7 +4711,7 @@ func (x *ReadLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadLogsRequest.ProtoReflect.Descriptor instead.
 func (*ReadLogsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReadLogsRequest) GetJobId() string {
@@ -4724,7 +4826,7 @@ type LogChunk struct {
 
 func (x *LogChunk) Reset() {
 	*x = LogChunk{}
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4736,7 +4838,7 @@ func (x *LogChunk) String() string {
 func (*LogChunk) ProtoMessage() {}
 
 func (x *LogChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[54]
+	mi := &file_llmos_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4749,7 +4851,7 @@ func (x *LogChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogChunk.ProtoReflect.Descriptor instead.
 func (*LogChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LogChunk) GetTaskId() string {
@@ -4821,7 +4923,7 @@ type FindServersRequest struct {
 
 func (x *FindServersRequest) Reset() {
 	*x = FindServersRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4833,7 +4935,7 @@ func (x *FindServersRequest) String() string {
 func (*FindServersRequest) ProtoMessage() {}
 
 func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[55]
+	mi := &file_llmos_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4846,7 +4948,7 @@ func (x *FindServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersRequest.ProtoReflect.Descriptor instead.
 func (*FindServersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FindServersRequest) GetTokenId() string {
@@ -4872,7 +4974,7 @@ type FindServersResponse struct {
 
 func (x *FindServersResponse) Reset() {
 	*x = FindServersResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4884,7 +4986,7 @@ func (x *FindServersResponse) String() string {
 func (*FindServersResponse) ProtoMessage() {}
 
 func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[56]
+	mi := &file_llmos_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4897,7 +4999,7 @@ func (x *FindServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindServersResponse.ProtoReflect.Descriptor instead.
 func (*FindServersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FindServersResponse) GetServerAddrs() []string {
@@ -4923,7 +5025,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[57]
+	mi := &file_llmos_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4935,7 +5037,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[57]
+	mi := &file_llmos_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4948,7 +5050,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -5020,7 +5122,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[58]
+	mi := &file_llmos_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5134,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[58]
+	mi := &file_llmos_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5147,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -5127,7 +5229,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[59]
+	mi := &file_llmos_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5139,7 +5241,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[59]
+	mi := &file_llmos_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5152,7 +5254,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RenewRequest) GetCsrDer() []byte {
@@ -5176,7 +5278,7 @@ type RenewLapsedRequest struct {
 
 func (x *RenewLapsedRequest) Reset() {
 	*x = RenewLapsedRequest{}
-	mi := &file_llmos_v1_session_proto_msgTypes[60]
+	mi := &file_llmos_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5188,7 +5290,7 @@ func (x *RenewLapsedRequest) String() string {
 func (*RenewLapsedRequest) ProtoMessage() {}
 
 func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[60]
+	mi := &file_llmos_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5201,7 +5303,7 @@ func (x *RenewLapsedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLapsedRequest.ProtoReflect.Descriptor instead.
 func (*RenewLapsedRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RenewLapsedRequest) GetCsrDer() []byte {
@@ -5231,7 +5333,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_llmos_v1_session_proto_msgTypes[61]
+	mi := &file_llmos_v1_session_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5243,7 +5345,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_session_proto_msgTypes[61]
+	mi := &file_llmos_v1_session_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5256,7 +5358,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_session_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_session_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RenewResponse) GetCertificateDer() []byte {
@@ -5404,7 +5506,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xce\x13\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xfd\x13\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -5476,10 +5578,19 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\avolumes\x18\xe4\x19 \x03(\v2\x18.llmos.v1.AssignedVolumeR\avolumes\x12#\n" +
 	"\rlost_after_ms\x18\xac\x1b \x01(\x03R\vlostAfterMs\x128\n" +
 	"\foutput_parts\x18\x9c\x1d \x03(\v2\x14.llmos.v1.OutputSpecR\voutputParts\x129\n" +
-	"\foutput_merge\x18\x9d\x1d \x01(\v2\x15.llmos.v1.OutputMergeR\voutputMerge\x1a=\n" +
+	"\foutput_merge\x18\x9d\x1d \x01(\v2\x15.llmos.v1.OutputMergeR\voutputMerge\x12-\n" +
+	"\x05guard\x18\xc4\x1d \x01(\v2\x16.llmos.v1.ReplicaGuardR\x05guard\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"O\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x01\n" +
+	"\fReplicaGuard\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\x05R\x04port\x12\x16\n" +
+	"\x03key\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\x03key\x12#\n" +
+	"\rprivate_ports\x18\x03 \x03(\x05R\fprivatePorts\x12\x1d\n" +
+	"\n" +
+	"rank_hosts\x18\x04 \x03(\tR\trankHosts\x12\x1f\n" +
+	"\vshares_node\x18\x05 \x01(\bR\n" +
+	"sharesNode\"O\n" +
 	"\vOutputMerge\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready\x12*\n" +
 	"\x05parts\x18\x02 \x03(\v2\x14.llmos.v1.OutputPartR\x05parts\"i\n" +
@@ -5532,22 +5643,24 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0fEncodedGangList\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"\xb3\x01\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\xd7\x01\n" +
 	"\rServiceAccess\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\tB\x04\xc0\x8c\x19\x01R\x03key\x12\x1f\n" +
 	"\vgateway_url\x18\x02 \x01(\tR\n" +
 	"gatewayUrl\x126\n" +
 	"\bservices\x18\x03 \x03(\v2\x1a.llmos.v1.ServiceAddressesR\bservices\x121\n" +
-	"\bforwards\x18\x04 \x03(\v2\x15.llmos.v1.PortForwardR\bforwards\"Y\n" +
+	"\bforwards\x18\x04 \x03(\v2\x15.llmos.v1.PortForwardR\bforwards\x12\"\n" +
+	"\fclient_hosts\x18\xc4\x1d \x03(\tR\vclientHosts\"Y\n" +
 	"\x10ServiceAddresses\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x1a\n" +
-	"\breplicas\x18\x03 \x03(\tR\breplicas\"[\n" +
+	"\breplicas\x18\x03 \x03(\tR\breplicas\"\x89\x01\n" +
 	"\vPortForward\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\x05R\x04port\x12\x18\n" +
 	"\atargets\x18\x02 \x03(\tR\atargets\x12\x1e\n" +
 	"\n" +
-	"gateway_ca\x18\xfe\x1c \x01(\tR\tgatewayCa\"\xc2\x01\n" +
+	"gateway_ca\x18\xfe\x1c \x01(\tR\tgatewayCa\x12,\n" +
+	"\x05guard\x18\xc4\x1d \x01(\v2\x15.llmos.v1.GuardAccessR\x05guard\"\xc2\x01\n" +
 	"\x0fAssignedWeights\x12-\n" +
 	"\x06target\x18\x01 \x01(\v2\x15.llmos.v1.HeldWeightsR\x06target\x12)\n" +
 	"\x04next\x18\x02 \x01(\v2\x15.llmos.v1.HeldWeightsR\x04next\x12-\n" +
@@ -5773,7 +5886,7 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_llmos_v1_session_proto_goTypes = []any{
 	(Tier)(0),                         // 0: llmos.v1.Tier
 	(AutoMetrics)(0),                  // 1: llmos.v1.AutoMetrics
@@ -5797,298 +5910,302 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*Holding)(nil),                   // 19: llmos.v1.Holding
 	(*CheckpointSource)(nil),          // 20: llmos.v1.CheckpointSource
 	(*Assignment)(nil),                // 21: llmos.v1.Assignment
-	(*OutputMerge)(nil),               // 22: llmos.v1.OutputMerge
-	(*OutputPart)(nil),                // 23: llmos.v1.OutputPart
-	(*AssignedVolume)(nil),            // 24: llmos.v1.AssignedVolume
-	(*PeerHosts)(nil),                 // 25: llmos.v1.PeerHosts
-	(*GangList)(nil),                  // 26: llmos.v1.GangList
-	(*FrameworkPeers)(nil),            // 27: llmos.v1.FrameworkPeers
-	(*GangListRef)(nil),               // 28: llmos.v1.GangListRef
-	(*GangListRequest)(nil),           // 29: llmos.v1.GangListRequest
-	(*EncodedGangList)(nil),           // 30: llmos.v1.EncodedGangList
-	(*ServiceAccess)(nil),             // 31: llmos.v1.ServiceAccess
-	(*ServiceAddresses)(nil),          // 32: llmos.v1.ServiceAddresses
-	(*PortForward)(nil),               // 33: llmos.v1.PortForward
-	(*AssignedWeights)(nil),           // 34: llmos.v1.AssignedWeights
-	(*HeldWeights)(nil),               // 35: llmos.v1.HeldWeights
-	(*RankGroup)(nil),                 // 36: llmos.v1.RankGroup
-	(*RoleAddresses)(nil),             // 37: llmos.v1.RoleAddresses
-	(*Standing)(nil),                  // 38: llmos.v1.Standing
-	(*AssignedInput)(nil),             // 39: llmos.v1.AssignedInput
-	(*ArrayOutput)(nil),               // 40: llmos.v1.ArrayOutput
-	(*ArrayOutputPart)(nil),           // 41: llmos.v1.ArrayOutputPart
-	(*Peer)(nil),                      // 42: llmos.v1.Peer
-	(*Acknowledge)(nil),               // 43: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),             // 44: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),            // 45: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),           // 46: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),                  // 47: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),          // 48: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),              // 49: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),                 // 50: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),          // 51: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),         // 52: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),         // 53: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),        // 54: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),           // 55: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),                  // 56: llmos.v1.LogChunk
-	(*FindServersRequest)(nil),        // 57: llmos.v1.FindServersRequest
-	(*FindServersResponse)(nil),       // 58: llmos.v1.FindServersResponse
-	(*JoinRequest)(nil),               // 59: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),              // 60: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),              // 61: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),        // 62: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),             // 63: llmos.v1.RenewResponse
-	nil,                               // 64: llmos.v1.LogRules.QueuesEntry
-	nil,                               // 65: llmos.v1.Assignment.ParametersEntry
-	(*Node)(nil),                      // 66: llmos.v1.Node
-	(*Transfers)(nil),                 // 67: llmos.v1.Transfers
-	(*TaskReport)(nil),                // 68: llmos.v1.TaskReport
-	(*Checkpoint)(nil),                // 69: llmos.v1.Checkpoint
-	(*BuildInput)(nil),                // 70: llmos.v1.BuildInput
-	(*VolumeReport)(nil),              // 71: llmos.v1.VolumeReport
-	(*Progress)(nil),                  // 72: llmos.v1.Progress
-	(*NodeSample)(nil),                // 73: llmos.v1.NodeSample
-	(*LeaseReport)(nil),               // 74: llmos.v1.LeaseReport
-	(*Route)(nil),                     // 75: llmos.v1.Route
-	(*MemberKeys)(nil),                // 76: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),                // 77: llmos.v1.LeaseOrder
-	(*LogHandover)(nil),               // 78: llmos.v1.LogHandover
-	(*VolumeOrders)(nil),              // 79: llmos.v1.VolumeOrders
-	(*ShutNode)(nil),                  // 80: llmos.v1.ShutNode
-	(*DeletedJob)(nil),                // 81: llmos.v1.DeletedJob
-	(*TreeRetention)(nil),             // 82: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 83: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 84: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 85: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 86: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 87: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 88: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 89: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 90: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 91: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 92: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 93: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 94: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 95: llmos.v1.HookContext
-	(*VolumeDefinition)(nil),          // 96: llmos.v1.VolumeDefinition
-	(*JobSpec)(nil),                   // 97: llmos.v1.JobSpec
-	(*ResumePoint)(nil),               // 98: llmos.v1.ResumePoint
-	(*WeightVersion)(nil),             // 99: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 100: llmos.v1.InputUse
-	(InputLayout)(0),                  // 101: llmos.v1.InputLayout
-	(*Device)(nil),                    // 102: llmos.v1.Device
-	(MemberRole)(0),                   // 103: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 104: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 105: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 106: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 107: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 108: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 109: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 110: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 111: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 112: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 113: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 114: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 115: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 116: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 117: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 118: llmos.v1.FindStoredRequest
-	(*ListManagedRequest)(nil),        // 119: llmos.v1.ListManagedRequest
-	(*DeleteManagedRequest)(nil),      // 120: llmos.v1.DeleteManagedRequest
-	(*ExtractWeightsRequest)(nil),     // 121: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 122: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 123: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 124: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 125: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 126: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 127: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 128: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 129: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 130: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 131: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 132: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 133: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 134: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 135: llmos.v1.CommitUploadResponse
-	(*ListManagedResponse)(nil),       // 136: llmos.v1.ListManagedResponse
-	(*DeleteManagedResponse)(nil),     // 137: llmos.v1.DeleteManagedResponse
-	(*ExtractWeightsResponse)(nil),    // 138: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 139: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 140: llmos.v1.RunNodeHookResponse
+	(*ReplicaGuard)(nil),              // 22: llmos.v1.ReplicaGuard
+	(*OutputMerge)(nil),               // 23: llmos.v1.OutputMerge
+	(*OutputPart)(nil),                // 24: llmos.v1.OutputPart
+	(*AssignedVolume)(nil),            // 25: llmos.v1.AssignedVolume
+	(*PeerHosts)(nil),                 // 26: llmos.v1.PeerHosts
+	(*GangList)(nil),                  // 27: llmos.v1.GangList
+	(*FrameworkPeers)(nil),            // 28: llmos.v1.FrameworkPeers
+	(*GangListRef)(nil),               // 29: llmos.v1.GangListRef
+	(*GangListRequest)(nil),           // 30: llmos.v1.GangListRequest
+	(*EncodedGangList)(nil),           // 31: llmos.v1.EncodedGangList
+	(*ServiceAccess)(nil),             // 32: llmos.v1.ServiceAccess
+	(*ServiceAddresses)(nil),          // 33: llmos.v1.ServiceAddresses
+	(*PortForward)(nil),               // 34: llmos.v1.PortForward
+	(*AssignedWeights)(nil),           // 35: llmos.v1.AssignedWeights
+	(*HeldWeights)(nil),               // 36: llmos.v1.HeldWeights
+	(*RankGroup)(nil),                 // 37: llmos.v1.RankGroup
+	(*RoleAddresses)(nil),             // 38: llmos.v1.RoleAddresses
+	(*Standing)(nil),                  // 39: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 40: llmos.v1.AssignedInput
+	(*ArrayOutput)(nil),               // 41: llmos.v1.ArrayOutput
+	(*ArrayOutputPart)(nil),           // 42: llmos.v1.ArrayOutputPart
+	(*Peer)(nil),                      // 43: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 44: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 45: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 46: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 47: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 48: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 49: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 50: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 51: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 52: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 53: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 54: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 55: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 56: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 57: llmos.v1.LogChunk
+	(*FindServersRequest)(nil),        // 58: llmos.v1.FindServersRequest
+	(*FindServersResponse)(nil),       // 59: llmos.v1.FindServersResponse
+	(*JoinRequest)(nil),               // 60: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 61: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 62: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 63: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 64: llmos.v1.RenewResponse
+	nil,                               // 65: llmos.v1.LogRules.QueuesEntry
+	nil,                               // 66: llmos.v1.Assignment.ParametersEntry
+	(*Node)(nil),                      // 67: llmos.v1.Node
+	(*Transfers)(nil),                 // 68: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 69: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 70: llmos.v1.Checkpoint
+	(*BuildInput)(nil),                // 71: llmos.v1.BuildInput
+	(*VolumeReport)(nil),              // 72: llmos.v1.VolumeReport
+	(*Progress)(nil),                  // 73: llmos.v1.Progress
+	(*NodeSample)(nil),                // 74: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 75: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 76: llmos.v1.Route
+	(*MemberKeys)(nil),                // 77: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 78: llmos.v1.LeaseOrder
+	(*LogHandover)(nil),               // 79: llmos.v1.LogHandover
+	(*VolumeOrders)(nil),              // 80: llmos.v1.VolumeOrders
+	(*ShutNode)(nil),                  // 81: llmos.v1.ShutNode
+	(*DeletedJob)(nil),                // 82: llmos.v1.DeletedJob
+	(*TreeRetention)(nil),             // 83: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 84: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 85: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 86: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 87: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 88: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 89: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 90: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 91: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 92: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 93: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 94: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 95: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 96: llmos.v1.HookContext
+	(*VolumeDefinition)(nil),          // 97: llmos.v1.VolumeDefinition
+	(*JobSpec)(nil),                   // 98: llmos.v1.JobSpec
+	(*ResumePoint)(nil),               // 99: llmos.v1.ResumePoint
+	(*GuardAccess)(nil),               // 100: llmos.v1.GuardAccess
+	(*WeightVersion)(nil),             // 101: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 102: llmos.v1.InputUse
+	(InputLayout)(0),                  // 103: llmos.v1.InputLayout
+	(*Device)(nil),                    // 104: llmos.v1.Device
+	(MemberRole)(0),                   // 105: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 106: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 107: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 108: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 109: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 110: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 111: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 112: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 113: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 114: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 115: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 116: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 117: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 118: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 119: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 120: llmos.v1.FindStoredRequest
+	(*ListManagedRequest)(nil),        // 121: llmos.v1.ListManagedRequest
+	(*DeleteManagedRequest)(nil),      // 122: llmos.v1.DeleteManagedRequest
+	(*ExtractWeightsRequest)(nil),     // 123: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 124: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 125: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 126: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 127: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 128: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 129: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 130: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 131: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 132: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 133: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 134: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 135: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 136: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 137: llmos.v1.CommitUploadResponse
+	(*ListManagedResponse)(nil),       // 138: llmos.v1.ListManagedResponse
+	(*DeleteManagedResponse)(nil),     // 139: llmos.v1.DeleteManagedResponse
+	(*ExtractWeightsResponse)(nil),    // 140: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 141: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 142: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
 	6,   // 1: llmos.v1.AgentMessage.reports:type_name -> llmos.v1.Reports
 	8,   // 2: llmos.v1.AgentMessage.heartbeat:type_name -> llmos.v1.Heartbeat
 	9,   // 3: llmos.v1.AgentMessage.telemetry:type_name -> llmos.v1.Telemetry
-	66,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
-	67,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
-	29,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
+	67,  // 4: llmos.v1.AgentMessage.inventory:type_name -> llmos.v1.Node
+	68,  // 5: llmos.v1.AgentMessage.transfers:type_name -> llmos.v1.Transfers
+	30,  // 6: llmos.v1.AgentMessage.gang_list_request:type_name -> llmos.v1.GangListRequest
 	12,  // 7: llmos.v1.AgentMessage.network_probe_result:type_name -> llmos.v1.NetworkProbeResult
-	66,  // 8: llmos.v1.Hello.node:type_name -> llmos.v1.Node
-	68,  // 9: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
-	68,  // 10: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
+	67,  // 8: llmos.v1.Hello.node:type_name -> llmos.v1.Node
+	69,  // 9: llmos.v1.Hello.tasks:type_name -> llmos.v1.TaskReport
+	69,  // 10: llmos.v1.Reports.reports:type_name -> llmos.v1.TaskReport
 	7,   // 11: llmos.v1.Reports.checkpoints:type_name -> llmos.v1.CheckpointReport
-	69,  // 12: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
-	70,  // 13: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
-	71,  // 14: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
-	72,  // 15: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
-	73,  // 16: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
-	74,  // 17: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
+	70,  // 12: llmos.v1.CheckpointReport.checkpoint:type_name -> llmos.v1.Checkpoint
+	71,  // 13: llmos.v1.CheckpointReport.build_inputs:type_name -> llmos.v1.BuildInput
+	72,  // 14: llmos.v1.CheckpointReport.volume:type_name -> llmos.v1.VolumeReport
+	73,  // 15: llmos.v1.Telemetry.progress:type_name -> llmos.v1.Progress
+	74,  // 16: llmos.v1.Telemetry.node:type_name -> llmos.v1.NodeSample
+	75,  // 17: llmos.v1.Telemetry.leases:type_name -> llmos.v1.LeaseReport
 	15,  // 18: llmos.v1.ServerMessage.welcome:type_name -> llmos.v1.Welcome
 	16,  // 19: llmos.v1.ServerMessage.desired:type_name -> llmos.v1.Desired
-	43,  // 20: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
-	75,  // 21: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
-	76,  // 22: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
+	44,  // 20: llmos.v1.ServerMessage.acknowledge:type_name -> llmos.v1.Acknowledge
+	76,  // 21: llmos.v1.ServerMessage.route:type_name -> llmos.v1.Route
+	77,  // 22: llmos.v1.ServerMessage.keys:type_name -> llmos.v1.MemberKeys
 	14,  // 23: llmos.v1.ServerMessage.shut:type_name -> llmos.v1.ShutNodes
-	77,  // 24: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
+	78,  // 24: llmos.v1.ServerMessage.lease:type_name -> llmos.v1.LeaseOrder
 	13,  // 25: llmos.v1.ServerMessage.departure:type_name -> llmos.v1.DepartureProgress
-	78,  // 26: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
-	30,  // 27: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
-	79,  // 28: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
+	79,  // 26: llmos.v1.ServerMessage.log_handover:type_name -> llmos.v1.LogHandover
+	31,  // 27: llmos.v1.ServerMessage.gang_list:type_name -> llmos.v1.EncodedGangList
+	80,  // 28: llmos.v1.ServerMessage.volumes:type_name -> llmos.v1.VolumeOrders
 	11,  // 29: llmos.v1.ServerMessage.network_probe:type_name -> llmos.v1.NetworkProbe
-	80,  // 30: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
+	81,  // 30: llmos.v1.ShutNodes.nodes:type_name -> llmos.v1.ShutNode
 	21,  // 31: llmos.v1.Desired.assignments:type_name -> llmos.v1.Assignment
 	18,  // 32: llmos.v1.Desired.holdings:type_name -> llmos.v1.Holdings
 	17,  // 33: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
-	64,  // 34: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
-	81,  // 35: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
+	65,  // 34: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
+	82,  // 35: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
 	19,  // 36: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	82,  // 37: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	69,  // 38: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	69,  // 39: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	83,  // 37: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	70,  // 38: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	70,  // 39: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
 	20,  // 40: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
 	0,   // 41: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	83,  // 42: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	84,  // 43: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	85,  // 44: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	86,  // 45: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	87,  // 46: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	88,  // 47: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	84,  // 42: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	85,  // 43: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	86,  // 44: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	87,  // 45: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	88,  // 46: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	89,  // 47: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	19,  // 48: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	89,  // 49: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	42,  // 50: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	90,  // 49: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	43,  // 50: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
 	20,  // 51: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	39,  // 52: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	90,  // 53: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	91,  // 54: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	92,  // 55: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	93,  // 56: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	94,  // 57: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	38,  // 58: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	36,  // 59: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	37,  // 60: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	40,  // 52: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	91,  // 53: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	92,  // 54: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	93,  // 55: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	94,  // 56: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	95,  // 57: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	39,  // 58: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	37,  // 59: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	38,  // 60: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
 	19,  // 61: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	65,  // 62: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	31,  // 63: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	34,  // 64: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	66,  // 62: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	32,  // 63: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	35,  // 64: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
 	1,   // 65: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	95,  // 66: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	28,  // 67: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	25,  // 68: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	40,  // 69: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	24,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
-	90,  // 71: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
-	22,  // 72: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
-	23,  // 73: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
-	19,  // 74: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
-	96,  // 75: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	19,  // 76: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	97,  // 77: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
-	19,  // 78: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	27,  // 79: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	37,  // 80: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	98,  // 81: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	40,  // 82: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	89,  // 83: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	42,  // 84: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	20,  // 85: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	32,  // 86: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	33,  // 87: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	35,  // 88: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	35,  // 89: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	99,  // 90: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	19,  // 91: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	19,  // 92: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	100, // 93: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	101, // 94: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	41,  // 95: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	20,  // 96: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	69,  // 97: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	47,  // 98: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	102, // 99: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	103, // 100: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	104, // 101: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 102: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 103: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	55,  // 104: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	105, // 105: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	106, // 106: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	107, // 107: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	108, // 108: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	109, // 109: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	110, // 110: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	111, // 111: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	112, // 112: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	113, // 113: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	114, // 114: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	115, // 115: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	116, // 116: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	117, // 117: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	118, // 118: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	119, // 119: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
-	120, // 120: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
-	121, // 121: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	49,  // 122: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	51,  // 123: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	53,  // 124: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	122, // 125: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	123, // 126: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	46,  // 127: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	29,  // 128: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	44,  // 129: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	59,  // 130: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	61,  // 131: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	62,  // 132: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	57,  // 133: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 134: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 135: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	56,  // 136: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	124, // 137: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	125, // 138: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	126, // 139: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	127, // 140: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	128, // 141: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	129, // 142: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	130, // 143: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	130, // 144: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	131, // 145: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	132, // 146: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	133, // 147: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	134, // 148: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	135, // 149: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	83,  // 150: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	136, // 151: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
-	137, // 152: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
-	138, // 153: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	50,  // 154: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	52,  // 155: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	54,  // 156: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	139, // 157: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	140, // 158: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	48,  // 159: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	30,  // 160: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	45,  // 161: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	60,  // 162: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	63,  // 163: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	63,  // 164: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	58,  // 165: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	134, // [134:166] is the sub-list for method output_type
-	102, // [102:134] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	96,  // 66: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	29,  // 67: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	26,  // 68: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	41,  // 69: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	25,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	91,  // 71: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
+	23,  // 72: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
+	22,  // 73: llmos.v1.Assignment.guard:type_name -> llmos.v1.ReplicaGuard
+	24,  // 74: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
+	19,  // 75: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
+	97,  // 76: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	19,  // 77: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	98,  // 78: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
+	19,  // 79: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	28,  // 80: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	38,  // 81: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	99,  // 82: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	41,  // 83: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	90,  // 84: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	43,  // 85: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	20,  // 86: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	33,  // 87: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	34,  // 88: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	100, // 89: llmos.v1.PortForward.guard:type_name -> llmos.v1.GuardAccess
+	36,  // 90: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	36,  // 91: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	101, // 92: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	19,  // 93: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	19,  // 94: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	102, // 95: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	103, // 96: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	42,  // 97: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	20,  // 98: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	70,  // 99: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	48,  // 100: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	104, // 101: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	105, // 102: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	106, // 103: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 104: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 105: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	56,  // 106: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	107, // 107: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	108, // 108: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	109, // 109: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	110, // 110: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	111, // 111: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	112, // 112: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	113, // 113: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	114, // 114: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	115, // 115: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	116, // 116: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	117, // 117: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	118, // 118: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	119, // 119: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	120, // 120: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	121, // 121: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
+	122, // 122: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
+	123, // 123: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	50,  // 124: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	52,  // 125: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	54,  // 126: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	124, // 127: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	125, // 128: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	47,  // 129: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	30,  // 130: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	45,  // 131: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	60,  // 132: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	62,  // 133: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	63,  // 134: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	58,  // 135: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 136: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 137: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	57,  // 138: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	126, // 139: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	127, // 140: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	128, // 141: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	129, // 142: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	130, // 143: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	131, // 144: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	132, // 145: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	132, // 146: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	133, // 147: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	134, // 148: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	135, // 149: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	136, // 150: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	137, // 151: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	84,  // 152: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	138, // 153: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
+	139, // 154: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
+	140, // 155: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	51,  // 156: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	53,  // 157: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	55,  // 158: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	141, // 159: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	142, // 160: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	49,  // 161: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	31,  // 162: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	46,  // 163: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	61,  // 164: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	64,  // 165: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	64,  // 166: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	59,  // 167: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	136, // [136:168] is the sub-list for method output_type
+	104, // [104:136] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -6148,7 +6265,7 @@ func file_llmos_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_session_proto_rawDesc), len(file_llmos_v1_session_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   3,
 		},
