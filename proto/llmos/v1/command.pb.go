@@ -2535,8 +2535,10 @@ type Collect struct {
 	RequestsMost int32 `protobuf:"varint,320,opt,name=requests_most,json=requestsMost,proto3" json:"requests_most,omitempty"`
 	// Temporary artifact versions to delete. A version that has not expired is kept.
 	ExpiredVersions []*ArtifactRef `protobuf:"bytes,960,rep,name=expired_versions,json=expiredVersions,proto3" json:"expired_versions,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The members of job_ids that are deleted to free disk space.
+	LowDiskJobs   []*LowDiskJob `protobuf:"bytes,3700,rep,name=low_disk_jobs,json=lowDiskJobs,proto3" json:"low_disk_jobs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Collect) Reset() {
@@ -2632,6 +2634,66 @@ func (x *Collect) GetExpiredVersions() []*ArtifactRef {
 	return nil
 }
 
+func (x *Collect) GetLowDiskJobs() []*LowDiskJob {
+	if x != nil {
+		return x.LowDiskJobs
+	}
+	return nil
+}
+
+// LowDiskJob is a finished job whose results are on a node that lacks disk space.
+type LowDiskJob struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	NodeId        string                 `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LowDiskJob) Reset() {
+	*x = LowDiskJob{}
+	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LowDiskJob) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LowDiskJob) ProtoMessage() {}
+
+func (x *LowDiskJob) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LowDiskJob.ProtoReflect.Descriptor instead.
+func (*LowDiskJob) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *LowDiskJob) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *LowDiskJob) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
 // DeleteJobs deletes finished jobs at a user's request. A job that cannot be deleted does not affect
 // the other jobs.
 type DeleteJobs struct {
@@ -2645,7 +2707,7 @@ type DeleteJobs struct {
 
 func (x *DeleteJobs) Reset() {
 	*x = DeleteJobs{}
-	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	mi := &file_llmos_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2719,7 @@ func (x *DeleteJobs) String() string {
 func (*DeleteJobs) ProtoMessage() {}
 
 func (x *DeleteJobs) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	mi := &file_llmos_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2732,7 @@ func (x *DeleteJobs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobs.ProtoReflect.Descriptor instead.
 func (*DeleteJobs) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteJobs) GetJobs() []*DeletedJob {
@@ -2702,7 +2764,7 @@ type SetQueues struct {
 
 func (x *SetQueues) Reset() {
 	*x = SetQueues{}
-	mi := &file_llmos_v1_command_proto_msgTypes[23]
+	mi := &file_llmos_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2714,7 +2776,7 @@ func (x *SetQueues) String() string {
 func (*SetQueues) ProtoMessage() {}
 
 func (x *SetQueues) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[23]
+	mi := &file_llmos_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2727,7 +2789,7 @@ func (x *SetQueues) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueues.ProtoReflect.Descriptor instead.
 func (*SetQueues) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetQueues) GetQueues() []*Queue {
@@ -2765,7 +2827,7 @@ type SetSchedulerConfig struct {
 
 func (x *SetSchedulerConfig) Reset() {
 	*x = SetSchedulerConfig{}
-	mi := &file_llmos_v1_command_proto_msgTypes[24]
+	mi := &file_llmos_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2839,7 @@ func (x *SetSchedulerConfig) String() string {
 func (*SetSchedulerConfig) ProtoMessage() {}
 
 func (x *SetSchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[24]
+	mi := &file_llmos_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2852,7 @@ func (x *SetSchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetSchedulerConfig) GetConfig() *SchedulerConfig {
@@ -2824,7 +2886,7 @@ type CreateReservation struct {
 
 func (x *CreateReservation) Reset() {
 	*x = CreateReservation{}
-	mi := &file_llmos_v1_command_proto_msgTypes[25]
+	mi := &file_llmos_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +2898,7 @@ func (x *CreateReservation) String() string {
 func (*CreateReservation) ProtoMessage() {}
 
 func (x *CreateReservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[25]
+	mi := &file_llmos_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +2911,7 @@ func (x *CreateReservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservation.ProtoReflect.Descriptor instead.
 func (*CreateReservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CreateReservation) GetReservation() *Reservation {
@@ -2870,7 +2932,7 @@ type RemoveReservation struct {
 
 func (x *RemoveReservation) Reset() {
 	*x = RemoveReservation{}
-	mi := &file_llmos_v1_command_proto_msgTypes[26]
+	mi := &file_llmos_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2882,7 +2944,7 @@ func (x *RemoveReservation) String() string {
 func (*RemoveReservation) ProtoMessage() {}
 
 func (x *RemoveReservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[26]
+	mi := &file_llmos_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2895,7 +2957,7 @@ func (x *RemoveReservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservation.ProtoReflect.Descriptor instead.
 func (*RemoveReservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemoveReservation) GetName() string {
@@ -2924,7 +2986,7 @@ type FireCron struct {
 
 func (x *FireCron) Reset() {
 	*x = FireCron{}
-	mi := &file_llmos_v1_command_proto_msgTypes[27]
+	mi := &file_llmos_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +2998,7 @@ func (x *FireCron) String() string {
 func (*FireCron) ProtoMessage() {}
 
 func (x *FireCron) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[27]
+	mi := &file_llmos_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3011,7 @@ func (x *FireCron) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FireCron.ProtoReflect.Descriptor instead.
 func (*FireCron) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FireCron) GetJobId() string {
@@ -2978,7 +3040,7 @@ type DrainNode struct {
 
 func (x *DrainNode) Reset() {
 	*x = DrainNode{}
-	mi := &file_llmos_v1_command_proto_msgTypes[28]
+	mi := &file_llmos_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3052,7 @@ func (x *DrainNode) String() string {
 func (*DrainNode) ProtoMessage() {}
 
 func (x *DrainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[28]
+	mi := &file_llmos_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3065,7 @@ func (x *DrainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNode.ProtoReflect.Descriptor instead.
 func (*DrainNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DrainNode) GetNodeId() string {
@@ -3038,7 +3100,7 @@ type LapseClaims struct {
 
 func (x *LapseClaims) Reset() {
 	*x = LapseClaims{}
-	mi := &file_llmos_v1_command_proto_msgTypes[29]
+	mi := &file_llmos_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3112,7 @@ func (x *LapseClaims) String() string {
 func (*LapseClaims) ProtoMessage() {}
 
 func (x *LapseClaims) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[29]
+	mi := &file_llmos_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3125,7 @@ func (x *LapseClaims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LapseClaims.ProtoReflect.Descriptor instead.
 func (*LapseClaims) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LapseClaims) GetJobIds() []string {
@@ -3090,7 +3152,7 @@ type RegisterCheckpoint struct {
 
 func (x *RegisterCheckpoint) Reset() {
 	*x = RegisterCheckpoint{}
-	mi := &file_llmos_v1_command_proto_msgTypes[30]
+	mi := &file_llmos_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3164,7 @@ func (x *RegisterCheckpoint) String() string {
 func (*RegisterCheckpoint) ProtoMessage() {}
 
 func (x *RegisterCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[30]
+	mi := &file_llmos_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3177,7 @@ func (x *RegisterCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterCheckpoint.ProtoReflect.Descriptor instead.
 func (*RegisterCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RegisterCheckpoint) GetNodeId() string {
@@ -3151,7 +3213,7 @@ type LoseCheckpoint struct {
 
 func (x *LoseCheckpoint) Reset() {
 	*x = LoseCheckpoint{}
-	mi := &file_llmos_v1_command_proto_msgTypes[31]
+	mi := &file_llmos_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3225,7 @@ func (x *LoseCheckpoint) String() string {
 func (*LoseCheckpoint) ProtoMessage() {}
 
 func (x *LoseCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[31]
+	mi := &file_llmos_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3238,7 @@ func (x *LoseCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseCheckpoint.ProtoReflect.Descriptor instead.
 func (*LoseCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LoseCheckpoint) GetNodeId() string {
@@ -3213,7 +3275,7 @@ type PruneCheckpoints struct {
 
 func (x *PruneCheckpoints) Reset() {
 	*x = PruneCheckpoints{}
-	mi := &file_llmos_v1_command_proto_msgTypes[32]
+	mi := &file_llmos_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3287,7 @@ func (x *PruneCheckpoints) String() string {
 func (*PruneCheckpoints) ProtoMessage() {}
 
 func (x *PruneCheckpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[32]
+	mi := &file_llmos_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3300,7 @@ func (x *PruneCheckpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneCheckpoints.ProtoReflect.Descriptor instead.
 func (*PruneCheckpoints) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PruneCheckpoints) GetJobId() string {
@@ -3268,7 +3330,7 @@ type KeepLogs struct {
 
 func (x *KeepLogs) Reset() {
 	*x = KeepLogs{}
-	mi := &file_llmos_v1_command_proto_msgTypes[33]
+	mi := &file_llmos_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3280,7 +3342,7 @@ func (x *KeepLogs) String() string {
 func (*KeepLogs) ProtoMessage() {}
 
 func (x *KeepLogs) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[33]
+	mi := &file_llmos_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3293,7 +3355,7 @@ func (x *KeepLogs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogs.ProtoReflect.Descriptor instead.
 func (*KeepLogs) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KeepLogs) GetJobId() string {
@@ -3321,7 +3383,7 @@ type VerifyHash struct {
 
 func (x *VerifyHash) Reset() {
 	*x = VerifyHash{}
-	mi := &file_llmos_v1_command_proto_msgTypes[34]
+	mi := &file_llmos_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3395,7 @@ func (x *VerifyHash) String() string {
 func (*VerifyHash) ProtoMessage() {}
 
 func (x *VerifyHash) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[34]
+	mi := &file_llmos_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3408,7 @@ func (x *VerifyHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyHash.ProtoReflect.Descriptor instead.
 func (*VerifyHash) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *VerifyHash) GetIndex() uint64 {
@@ -3390,7 +3452,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_llmos_v1_command_proto_msgTypes[35]
+	mi := &file_llmos_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3464,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[35]
+	mi := &file_llmos_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3477,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Result) GetIndex() uint64 {
@@ -3520,7 +3582,7 @@ type GangResult struct {
 
 func (x *GangResult) Reset() {
 	*x = GangResult{}
-	mi := &file_llmos_v1_command_proto_msgTypes[36]
+	mi := &file_llmos_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3532,7 +3594,7 @@ func (x *GangResult) String() string {
 func (*GangResult) ProtoMessage() {}
 
 func (x *GangResult) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[36]
+	mi := &file_llmos_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3545,7 +3607,7 @@ func (x *GangResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangResult.ProtoReflect.Descriptor instead.
 func (*GangResult) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GangResult) GetJobId() string {
@@ -3576,7 +3638,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_llmos_v1_command_proto_msgTypes[37]
+	mi := &file_llmos_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3650,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[37]
+	mi := &file_llmos_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3663,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SnapshotHeader) GetVersion() uint32 {
@@ -3683,7 +3745,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_llmos_v1_command_proto_msgTypes[38]
+	mi := &file_llmos_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3695,7 +3757,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[38]
+	mi := &file_llmos_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3708,7 +3770,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SnapshotRecord) GetRecord() isSnapshotRecord_Record {
@@ -4215,7 +4277,7 @@ type NameSequence struct {
 
 func (x *NameSequence) Reset() {
 	*x = NameSequence{}
-	mi := &file_llmos_v1_command_proto_msgTypes[39]
+	mi := &file_llmos_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4227,7 +4289,7 @@ func (x *NameSequence) String() string {
 func (*NameSequence) ProtoMessage() {}
 
 func (x *NameSequence) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[39]
+	mi := &file_llmos_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4240,7 +4302,7 @@ func (x *NameSequence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameSequence.ProtoReflect.Descriptor instead.
 func (*NameSequence) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NameSequence) GetName() string {
@@ -4268,7 +4330,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_llmos_v1_command_proto_msgTypes[40]
+	mi := &file_llmos_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4280,7 +4342,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[40]
+	mi := &file_llmos_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4293,7 +4355,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -4520,7 +4582,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04role\x18\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x1b\n" +
 	"\tmember_id\x18\x04 \x01(\tR\bmemberId\x12$\n" +
 	"\n" +
-	"key_sha256\x18\xb5\x04 \x01(\fB\x04\xc0\xf3\x18\x06R\tkeySha256\"\xbd\x03\n" +
+	"key_sha256\x18\xb5\x04 \x01(\fB\x04\xc0\xf3\x18\x06R\tkeySha256\"\xfe\x03\n" +
 	"\aCollect\x125\n" +
 	"\x17jobs_finished_before_ms\x18\x01 \x01(\x03R\x14jobsFinishedBeforeMs\x12,\n" +
 	"\x12requests_before_ms\x18\x02 \x01(\x03R\x10requestsBeforeMs\x127\n" +
@@ -4530,7 +4592,12 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x1creservations_ended_before_ms\x18\x06 \x01(\x03R\x19reservationsEndedBeforeMs\x12\x1e\n" +
 	"\ajob_ids\x18\xaa\x01 \x03(\tB\x04\xc0\xf3\x18\x06R\x06jobIds\x12*\n" +
 	"\rrequests_most\x18\xc0\x02 \x01(\x05B\x04\xc0\xf3\x18\x06R\frequestsMost\x12G\n" +
-	"\x10expired_versions\x18\xc0\a \x03(\v2\x15.llmos.v1.ArtifactRefB\x04\xc0\xf3\x18\aR\x0fexpiredVersions\"J\n" +
+	"\x10expired_versions\x18\xc0\a \x03(\v2\x15.llmos.v1.ArtifactRefB\x04\xc0\xf3\x18\aR\x0fexpiredVersions\x12?\n" +
+	"\rlow_disk_jobs\x18\xf4\x1c \x03(\v2\x14.llmos.v1.LowDiskJobB\x04\xc0\xf3\x18\vR\vlowDiskJobs\"<\n" +
+	"\n" +
+	"LowDiskJob\x12\x15\n" +
+	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\"J\n" +
 	"\n" +
 	"DeleteJobs\x12(\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x14.llmos.v1.DeletedJobR\x04jobs\x12\x12\n" +
@@ -4671,7 +4738,7 @@ func file_llmos_v1_command_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_command_proto_rawDescData
 }
 
-var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_llmos_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),                // 0: llmos.v1.Entry
 	(*Command)(nil),              // 1: llmos.v1.Command
@@ -4695,105 +4762,106 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*CreateToken)(nil),          // 19: llmos.v1.CreateToken
 	(*ConsumeToken)(nil),         // 20: llmos.v1.ConsumeToken
 	(*Collect)(nil),              // 21: llmos.v1.Collect
-	(*DeleteJobs)(nil),           // 22: llmos.v1.DeleteJobs
-	(*SetQueues)(nil),            // 23: llmos.v1.SetQueues
-	(*SetSchedulerConfig)(nil),   // 24: llmos.v1.SetSchedulerConfig
-	(*CreateReservation)(nil),    // 25: llmos.v1.CreateReservation
-	(*RemoveReservation)(nil),    // 26: llmos.v1.RemoveReservation
-	(*FireCron)(nil),             // 27: llmos.v1.FireCron
-	(*DrainNode)(nil),            // 28: llmos.v1.DrainNode
-	(*LapseClaims)(nil),          // 29: llmos.v1.LapseClaims
-	(*RegisterCheckpoint)(nil),   // 30: llmos.v1.RegisterCheckpoint
-	(*LoseCheckpoint)(nil),       // 31: llmos.v1.LoseCheckpoint
-	(*PruneCheckpoints)(nil),     // 32: llmos.v1.PruneCheckpoints
-	(*KeepLogs)(nil),             // 33: llmos.v1.KeepLogs
-	(*VerifyHash)(nil),           // 34: llmos.v1.VerifyHash
-	(*Result)(nil),               // 35: llmos.v1.Result
-	(*GangResult)(nil),           // 36: llmos.v1.GangResult
-	(*SnapshotHeader)(nil),       // 37: llmos.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),       // 38: llmos.v1.SnapshotRecord
-	(*NameSequence)(nil),         // 39: llmos.v1.NameSequence
-	(*SnapshotTrailer)(nil),      // 40: llmos.v1.SnapshotTrailer
-	(*PublishArtifact)(nil),      // 41: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),         // 42: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),       // 43: llmos.v1.ChangeArtifact
-	(*RemoveArtifact)(nil),       // 44: llmos.v1.RemoveArtifact
-	(*ChangeReplicas)(nil),       // 45: llmos.v1.ChangeReplicas
-	(*ScaleService)(nil),         // 46: llmos.v1.ScaleService
-	(*CreateAccessKey)(nil),      // 47: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),      // 48: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),         // 49: llmos.v1.ChargeTokens
-	(*ChangeAccess)(nil),         // 50: llmos.v1.ChangeAccess
-	(*ChangeSecrets)(nil),        // 51: llmos.v1.ChangeSecrets
-	(*GiveJob)(nil),              // 52: llmos.v1.GiveJob
-	(*Remark)(nil),               // 53: llmos.v1.Remark
-	(*RecordUpload)(nil),         // 54: llmos.v1.RecordUpload
-	(*ChangeAdapterNames)(nil),   // 55: llmos.v1.ChangeAdapterNames
-	(*ChangeDestination)(nil),    // 56: llmos.v1.ChangeDestination
-	(*ChangeNotifySettings)(nil), // 57: llmos.v1.ChangeNotifySettings
-	(*RecordDeliveries)(nil),     // 58: llmos.v1.RecordDeliveries
-	(*ChangeWeights)(nil),        // 59: llmos.v1.ChangeWeights
-	(*ChangePool)(nil),           // 60: llmos.v1.ChangePool
-	(*ChargeGpuMeters)(nil),      // 61: llmos.v1.ChargeGpuMeters
-	(*ReportIdleGpus)(nil),       // 62: llmos.v1.ReportIdleGpus
-	(*ChangeVolume)(nil),         // 63: llmos.v1.ChangeVolume
-	(*ReportVolume)(nil),         // 64: llmos.v1.ReportVolume
-	(*ChangeSite)(nil),           // 65: llmos.v1.ChangeSite
-	(*AdvanceRun)(nil),           // 66: llmos.v1.AdvanceRun
-	(*Caller)(nil),               // 67: llmos.v1.Caller
-	(*JobChange)(nil),            // 68: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 69: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 70: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 71: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 72: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 73: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 74: llmos.v1.Node
-	(NodeState)(0),               // 75: llmos.v1.NodeState
-	(EvictionKind)(0),            // 76: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 77: llmos.v1.Claim
-	(*AccessKey)(nil),            // 78: llmos.v1.AccessKey
-	(*DeviceGrant)(nil),          // 79: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 80: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 81: llmos.v1.FoundImage
-	(EndKind)(0),                 // 82: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 83: llmos.v1.MetricSummary
-	(*WeightsReport)(nil),        // 84: llmos.v1.WeightsReport
-	(*GpuMeter)(nil),             // 85: llmos.v1.GpuMeter
-	(*TaskNetwork)(nil),          // 86: llmos.v1.TaskNetwork
-	(*JoinToken)(nil),            // 87: llmos.v1.JoinToken
-	(MemberRole)(0),              // 88: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 89: llmos.v1.ArtifactRef
-	(*DeletedJob)(nil),           // 90: llmos.v1.DeletedJob
-	(*Queue)(nil),                // 91: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 92: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 93: llmos.v1.Reservation
-	(*Drain)(nil),                // 94: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 95: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 96: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 97: llmos.v1.Fault
-	(*JobDeletion)(nil),          // 98: llmos.v1.JobDeletion
-	(*Job)(nil),                  // 99: llmos.v1.Job
-	(*Attempt)(nil),              // 100: llmos.v1.Attempt
-	(*Task)(nil),                 // 101: llmos.v1.Task
-	(*NodeAccount)(nil),          // 102: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 103: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 104: llmos.v1.RequestRecord
-	(*Event)(nil),                // 105: llmos.v1.Event
-	(*UsageDay)(nil),             // 106: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 107: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 108: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 109: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 110: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 111: llmos.v1.Secret
-	(*Enrollment)(nil),           // 112: llmos.v1.Enrollment
-	(*Destination)(nil),          // 113: llmos.v1.Destination
-	(*Notification)(nil),         // 114: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 115: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 116: llmos.v1.Pool
-	(*PoolHost)(nil),             // 117: llmos.v1.PoolHost
-	(*Volume)(nil),               // 118: llmos.v1.Volume
-	(*SiteRun)(nil),              // 119: llmos.v1.SiteRun
-	(*RemovedVolume)(nil),        // 120: llmos.v1.RemovedVolume
+	(*LowDiskJob)(nil),           // 22: llmos.v1.LowDiskJob
+	(*DeleteJobs)(nil),           // 23: llmos.v1.DeleteJobs
+	(*SetQueues)(nil),            // 24: llmos.v1.SetQueues
+	(*SetSchedulerConfig)(nil),   // 25: llmos.v1.SetSchedulerConfig
+	(*CreateReservation)(nil),    // 26: llmos.v1.CreateReservation
+	(*RemoveReservation)(nil),    // 27: llmos.v1.RemoveReservation
+	(*FireCron)(nil),             // 28: llmos.v1.FireCron
+	(*DrainNode)(nil),            // 29: llmos.v1.DrainNode
+	(*LapseClaims)(nil),          // 30: llmos.v1.LapseClaims
+	(*RegisterCheckpoint)(nil),   // 31: llmos.v1.RegisterCheckpoint
+	(*LoseCheckpoint)(nil),       // 32: llmos.v1.LoseCheckpoint
+	(*PruneCheckpoints)(nil),     // 33: llmos.v1.PruneCheckpoints
+	(*KeepLogs)(nil),             // 34: llmos.v1.KeepLogs
+	(*VerifyHash)(nil),           // 35: llmos.v1.VerifyHash
+	(*Result)(nil),               // 36: llmos.v1.Result
+	(*GangResult)(nil),           // 37: llmos.v1.GangResult
+	(*SnapshotHeader)(nil),       // 38: llmos.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),       // 39: llmos.v1.SnapshotRecord
+	(*NameSequence)(nil),         // 40: llmos.v1.NameSequence
+	(*SnapshotTrailer)(nil),      // 41: llmos.v1.SnapshotTrailer
+	(*PublishArtifact)(nil),      // 42: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),         // 43: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),       // 44: llmos.v1.ChangeArtifact
+	(*RemoveArtifact)(nil),       // 45: llmos.v1.RemoveArtifact
+	(*ChangeReplicas)(nil),       // 46: llmos.v1.ChangeReplicas
+	(*ScaleService)(nil),         // 47: llmos.v1.ScaleService
+	(*CreateAccessKey)(nil),      // 48: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),      // 49: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),         // 50: llmos.v1.ChargeTokens
+	(*ChangeAccess)(nil),         // 51: llmos.v1.ChangeAccess
+	(*ChangeSecrets)(nil),        // 52: llmos.v1.ChangeSecrets
+	(*GiveJob)(nil),              // 53: llmos.v1.GiveJob
+	(*Remark)(nil),               // 54: llmos.v1.Remark
+	(*RecordUpload)(nil),         // 55: llmos.v1.RecordUpload
+	(*ChangeAdapterNames)(nil),   // 56: llmos.v1.ChangeAdapterNames
+	(*ChangeDestination)(nil),    // 57: llmos.v1.ChangeDestination
+	(*ChangeNotifySettings)(nil), // 58: llmos.v1.ChangeNotifySettings
+	(*RecordDeliveries)(nil),     // 59: llmos.v1.RecordDeliveries
+	(*ChangeWeights)(nil),        // 60: llmos.v1.ChangeWeights
+	(*ChangePool)(nil),           // 61: llmos.v1.ChangePool
+	(*ChargeGpuMeters)(nil),      // 62: llmos.v1.ChargeGpuMeters
+	(*ReportIdleGpus)(nil),       // 63: llmos.v1.ReportIdleGpus
+	(*ChangeVolume)(nil),         // 64: llmos.v1.ChangeVolume
+	(*ReportVolume)(nil),         // 65: llmos.v1.ReportVolume
+	(*ChangeSite)(nil),           // 66: llmos.v1.ChangeSite
+	(*AdvanceRun)(nil),           // 67: llmos.v1.AdvanceRun
+	(*Caller)(nil),               // 68: llmos.v1.Caller
+	(*JobChange)(nil),            // 69: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 70: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 71: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 72: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 73: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 74: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 75: llmos.v1.Node
+	(NodeState)(0),               // 76: llmos.v1.NodeState
+	(EvictionKind)(0),            // 77: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 78: llmos.v1.Claim
+	(*AccessKey)(nil),            // 79: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 80: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 81: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 82: llmos.v1.FoundImage
+	(EndKind)(0),                 // 83: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 84: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 85: llmos.v1.WeightsReport
+	(*GpuMeter)(nil),             // 86: llmos.v1.GpuMeter
+	(*TaskNetwork)(nil),          // 87: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 88: llmos.v1.JoinToken
+	(MemberRole)(0),              // 89: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 90: llmos.v1.ArtifactRef
+	(*DeletedJob)(nil),           // 91: llmos.v1.DeletedJob
+	(*Queue)(nil),                // 92: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 93: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 94: llmos.v1.Reservation
+	(*Drain)(nil),                // 95: llmos.v1.Drain
+	(*Checkpoint)(nil),           // 96: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),          // 97: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 98: llmos.v1.Fault
+	(*JobDeletion)(nil),          // 99: llmos.v1.JobDeletion
+	(*Job)(nil),                  // 100: llmos.v1.Job
+	(*Attempt)(nil),              // 101: llmos.v1.Attempt
+	(*Task)(nil),                 // 102: llmos.v1.Task
+	(*NodeAccount)(nil),          // 103: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 104: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 105: llmos.v1.RequestRecord
+	(*Event)(nil),                // 106: llmos.v1.Event
+	(*UsageDay)(nil),             // 107: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 108: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 109: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 110: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 111: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 112: llmos.v1.Secret
+	(*Enrollment)(nil),           // 113: llmos.v1.Enrollment
+	(*Destination)(nil),          // 114: llmos.v1.Destination
+	(*Notification)(nil),         // 115: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 116: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 117: llmos.v1.Pool
+	(*PoolHost)(nil),             // 118: llmos.v1.PoolHost
+	(*Volume)(nil),               // 119: llmos.v1.Volume
+	(*SiteRun)(nil),              // 120: llmos.v1.SiteRun
+	(*RemovedVolume)(nil),        // 121: llmos.v1.RemovedVolume
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4808,128 +4876,129 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	19,  // 9: llmos.v1.Command.create_token:type_name -> llmos.v1.CreateToken
 	20,  // 10: llmos.v1.Command.consume_token:type_name -> llmos.v1.ConsumeToken
 	21,  // 11: llmos.v1.Command.collect:type_name -> llmos.v1.Collect
-	34,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
+	35,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
 	10,  // 13: llmos.v1.Command.remove_node:type_name -> llmos.v1.RemoveNode
-	23,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
-	24,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
-	25,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
-	26,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
-	27,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
-	28,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
-	29,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
-	30,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
-	31,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
-	32,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
-	33,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
-	41,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
-	42,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
-	43,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
-	44,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
-	45,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
-	46,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
-	47,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
-	48,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
-	49,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
+	24,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
+	25,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
+	26,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
+	27,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
+	28,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
+	29,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
+	30,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
+	31,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
+	32,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
+	33,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
+	34,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
+	42,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
+	43,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
+	44,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
+	45,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
+	46,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
+	47,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
+	48,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
+	49,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
+	50,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
 	5,   // 34: llmos.v1.Command.raise_version:type_name -> llmos.v1.RaiseVersion
 	4,   // 35: llmos.v1.Command.change_cluster:type_name -> llmos.v1.ChangeCluster
-	50,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
-	51,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
-	52,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
+	51,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
+	52,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
+	53,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
 	2,   // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
-	53,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
-	54,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
-	55,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
-	56,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
-	57,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
-	58,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
-	59,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
-	60,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
-	61,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
-	62,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
-	63,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
-	64,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
-	65,  // 52: llmos.v1.Command.change_site:type_name -> llmos.v1.ChangeSite
-	66,  // 53: llmos.v1.Command.advance_run:type_name -> llmos.v1.AdvanceRun
-	22,  // 54: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
-	67,  // 55: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	68,  // 56: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	69,  // 57: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	70,  // 58: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	71,  // 59: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	72,  // 60: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	73,  // 61: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	74,  // 62: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	75,  // 63: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	54,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
+	55,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
+	56,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
+	57,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
+	58,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
+	59,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
+	60,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
+	61,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
+	62,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
+	63,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
+	64,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
+	65,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
+	66,  // 52: llmos.v1.Command.change_site:type_name -> llmos.v1.ChangeSite
+	67,  // 53: llmos.v1.Command.advance_run:type_name -> llmos.v1.AdvanceRun
+	23,  // 54: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
+	68,  // 55: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	69,  // 56: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	70,  // 57: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	71,  // 58: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	72,  // 59: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	73,  // 60: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	74,  // 61: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	75,  // 62: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	76,  // 63: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
 	14,  // 64: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
 	12,  // 65: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
 	13,  // 66: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	76,  // 67: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	77,  // 68: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	77,  // 67: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	78,  // 68: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
 	15,  // 69: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
 	14,  // 70: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
-	78,  // 71: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
-	79,  // 72: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	79,  // 71: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	80,  // 72: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
 	17,  // 73: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	80,  // 74: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	81,  // 75: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	82,  // 76: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	83,  // 77: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	84,  // 78: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
-	85,  // 79: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	86,  // 80: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
-	87,  // 81: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	88,  // 82: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	89,  // 83: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	90,  // 84: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
-	91,  // 85: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	92,  // 86: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	93,  // 87: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	94,  // 88: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	95,  // 89: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	95,  // 90: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	96,  // 91: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	97,  // 92: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	36,  // 93: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	97,  // 94: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	98,  // 95: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
-	97,  // 96: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	69,  // 97: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	99,  // 98: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	100, // 99: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	101, // 100: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	74,  // 101: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	102, // 102: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	103, // 103: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	91,  // 104: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	87,  // 105: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	104, // 106: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	105, // 107: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	39,  // 108: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	106, // 109: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	93,  // 110: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	92,  // 111: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	95,  // 112: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	107, // 113: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	108, // 114: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	78,  // 115: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	109, // 116: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	110, // 117: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	111, // 118: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	112, // 119: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	113, // 120: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	114, // 121: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	115, // 122: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	116, // 123: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	117, // 124: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	118, // 125: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
-	119, // 126: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
-	90,  // 127: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
-	120, // 128: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
-	129, // [129:129] is the sub-list for method output_type
-	129, // [129:129] is the sub-list for method input_type
-	129, // [129:129] is the sub-list for extension type_name
-	129, // [129:129] is the sub-list for extension extendee
-	0,   // [0:129] is the sub-list for field type_name
+	81,  // 74: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	82,  // 75: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	83,  // 76: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	84,  // 77: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	85,  // 78: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	86,  // 79: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
+	87,  // 80: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	88,  // 81: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	89,  // 82: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	90,  // 83: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	22,  // 84: llmos.v1.Collect.low_disk_jobs:type_name -> llmos.v1.LowDiskJob
+	91,  // 85: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
+	92,  // 86: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	93,  // 87: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	94,  // 88: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	95,  // 89: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	96,  // 90: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	96,  // 91: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	97,  // 92: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	98,  // 93: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	37,  // 94: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	98,  // 95: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	99,  // 96: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
+	98,  // 97: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	70,  // 98: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	100, // 99: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	101, // 100: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	102, // 101: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	75,  // 102: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	103, // 103: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	104, // 104: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	92,  // 105: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	88,  // 106: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	105, // 107: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	106, // 108: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	40,  // 109: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	107, // 110: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	94,  // 111: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	93,  // 112: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	96,  // 113: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	108, // 114: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	109, // 115: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	79,  // 116: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	110, // 117: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	111, // 118: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	112, // 119: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	113, // 120: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	114, // 121: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	115, // 122: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	116, // 123: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	117, // 124: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	118, // 125: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	119, // 126: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
+	120, // 127: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
+	91,  // 128: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
+	121, // 129: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
+	130, // [130:130] is the sub-list for method output_type
+	130, // [130:130] is the sub-list for method input_type
+	130, // [130:130] is the sub-list for extension type_name
+	130, // [130:130] is the sub-list for extension extendee
+	0,   // [0:130] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -5012,7 +5081,7 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_AdvanceRun)(nil),
 		(*Command_DeleteJobs)(nil),
 	}
-	file_llmos_v1_command_proto_msgTypes[38].OneofWrappers = []any{
+	file_llmos_v1_command_proto_msgTypes[39].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),
 		(*SnapshotRecord_Job)(nil),
 		(*SnapshotRecord_Attempt)(nil),
@@ -5052,7 +5121,7 @@ func file_llmos_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_command_proto_rawDesc), len(file_llmos_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

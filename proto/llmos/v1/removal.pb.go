@@ -316,8 +316,12 @@ type LocalData struct {
 	// True if a task has run while no other node could receive its log, and that log may still have
 	// no copy.
 	UnreplicatedLogs bool `protobuf:"varint,7,opt,name=unreplicated_logs,json=unreplicatedLogs,proto3" json:"unreplicated_logs,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The disk space that the node lacks after deleting its caches and its own old results, rounded up.
+	MissingDiskBytes int64 `protobuf:"varint,3700,opt,name=missing_disk_bytes,json=missingDiskBytes,proto3" json:"missing_disk_bytes,omitempty"`
+	// The node's latest deletions of files that no other node had, oldest first.
+	DeletedFiles  []*DeletedFiles `protobuf:"bytes,3701,rep,name=deleted_files,json=deletedFiles,proto3" json:"deleted_files,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LocalData) Reset() {
@@ -399,6 +403,81 @@ func (x *LocalData) GetUnreplicatedLogs() bool {
 	return false
 }
 
+func (x *LocalData) GetMissingDiskBytes() int64 {
+	if x != nil {
+		return x.MissingDiskBytes
+	}
+	return 0
+}
+
+func (x *LocalData) GetDeletedFiles() []*DeletedFiles {
+	if x != nil {
+		return x.DeletedFiles
+	}
+	return nil
+}
+
+// DeletedFiles reports that a node has deleted the files of an ended task.
+type DeletedFiles struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TaskId        string                 `protobuf:"bytes,1,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
+	DeletedMs     int64                  `protobuf:"varint,2,opt,name=deleted_ms,json=deletedMs,proto3" json:"deleted_ms,omitempty"`
+	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"` // A clause, such as "the disk was nearly full".
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletedFiles) Reset() {
+	*x = DeletedFiles{}
+	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletedFiles) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletedFiles) ProtoMessage() {}
+
+func (x *DeletedFiles) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletedFiles.ProtoReflect.Descriptor instead.
+func (*DeletedFiles) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DeletedFiles) GetTaskId() string {
+	if x != nil {
+		return x.TaskId
+	}
+	return ""
+}
+
+func (x *DeletedFiles) GetDeletedMs() int64 {
+	if x != nil {
+		return x.DeletedMs
+	}
+	return 0
+}
+
+func (x *DeletedFiles) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 // LogHandover is the leader's instruction to a node that sends or receives the logs of a drained
 // node. Each message replaces the previous one.
 type LogHandover struct {
@@ -416,7 +495,7 @@ type LogHandover struct {
 
 func (x *LogHandover) Reset() {
 	*x = LogHandover{}
-	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	mi := &file_llmos_v1_removal_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +507,7 @@ func (x *LogHandover) String() string {
 func (*LogHandover) ProtoMessage() {}
 
 func (x *LogHandover) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	mi := &file_llmos_v1_removal_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +520,7 @@ func (x *LogHandover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHandover.ProtoReflect.Descriptor instead.
 func (*LogHandover) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LogHandover) GetDrainSinceMs() int64 {
@@ -484,7 +563,7 @@ type LogPeer struct {
 
 func (x *LogPeer) Reset() {
 	*x = LogPeer{}
-	mi := &file_llmos_v1_removal_proto_msgTypes[5]
+	mi := &file_llmos_v1_removal_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +575,7 @@ func (x *LogPeer) String() string {
 func (*LogPeer) ProtoMessage() {}
 
 func (x *LogPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_removal_proto_msgTypes[5]
+	mi := &file_llmos_v1_removal_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +588,7 @@ func (x *LogPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPeer.ProtoReflect.Descriptor instead.
 func (*LogPeer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LogPeer) GetNodeId() string {
@@ -563,7 +642,7 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\rServiceOnNode\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12\x14\n" +
-	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xb5\x02\n" +
+	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xb4\x03\n" +
 	"\tLocalData\x12:\n" +
 	"\vquarantined\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\vquarantined\x12%\n" +
 	"\x0eunstored_tasks\x18\x02 \x01(\x05R\runstoredTasks\x127\n" +
@@ -571,7 +650,15 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\x0edrain_since_ms\x18\x04 \x01(\x03R\fdrainSinceMs\x12\x12\n" +
 	"\x04logs\x18\x05 \x01(\x05R\x04logs\x12%\n" +
 	"\x0einherited_logs\x18\x06 \x01(\bR\rinheritedLogs\x12+\n" +
-	"\x11unreplicated_logs\x18\a \x01(\bR\x10unreplicatedLogs\"\xa8\x01\n" +
+	"\x11unreplicated_logs\x18\a \x01(\bR\x10unreplicatedLogs\x123\n" +
+	"\x12missing_disk_bytes\x18\xf4\x1c \x01(\x03B\x04\xc0\xf3\x18\vR\x10missingDiskBytes\x12H\n" +
+	"\rdeleted_files\x18\xf5\x1c \x03(\v2\x16.llmos.v1.DeletedFilesB\n" +
+	"\xc0\xf3\x18\v\x88\x99\x19\x80\xb5\x18R\fdeletedFiles\"j\n" +
+	"\fDeletedFiles\x12\x1e\n" +
+	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x1d\n" +
+	"\n" +
+	"deleted_ms\x18\x02 \x01(\x03R\tdeletedMs\x12\x1b\n" +
+	"\x05cause\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x05cause\"\xa8\x01\n" +
 	"\vLogHandover\x12$\n" +
 	"\x0edrain_since_ms\x18\x01 \x01(\x03R\fdrainSinceMs\x12\x1d\n" +
 	"\n" +
@@ -595,14 +682,15 @@ func file_llmos_v1_removal_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_removal_proto_rawDescData
 }
 
-var file_llmos_v1_removal_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_llmos_v1_removal_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_llmos_v1_removal_proto_goTypes = []any{
 	(*ContentSummary)(nil), // 0: llmos.v1.ContentSummary
 	(*RemovalLoss)(nil),    // 1: llmos.v1.RemovalLoss
 	(*ServiceOnNode)(nil),  // 2: llmos.v1.ServiceOnNode
 	(*LocalData)(nil),      // 3: llmos.v1.LocalData
-	(*LogHandover)(nil),    // 4: llmos.v1.LogHandover
-	(*LogPeer)(nil),        // 5: llmos.v1.LogPeer
+	(*DeletedFiles)(nil),   // 4: llmos.v1.DeletedFiles
+	(*LogHandover)(nil),    // 5: llmos.v1.LogHandover
+	(*LogPeer)(nil),        // 6: llmos.v1.LogPeer
 }
 var file_llmos_v1_removal_proto_depIdxs = []int32{
 	2, // 0: llmos.v1.RemovalLoss.services:type_name -> llmos.v1.ServiceOnNode
@@ -610,13 +698,14 @@ var file_llmos_v1_removal_proto_depIdxs = []int32{
 	0, // 2: llmos.v1.RemovalLoss.stored_content:type_name -> llmos.v1.ContentSummary
 	0, // 3: llmos.v1.RemovalLoss.quarantined:type_name -> llmos.v1.ContentSummary
 	0, // 4: llmos.v1.LocalData.quarantined:type_name -> llmos.v1.ContentSummary
-	5, // 5: llmos.v1.LogHandover.heirs:type_name -> llmos.v1.LogPeer
-	5, // 6: llmos.v1.LogHandover.senders:type_name -> llmos.v1.LogPeer
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	4, // 5: llmos.v1.LocalData.deleted_files:type_name -> llmos.v1.DeletedFiles
+	6, // 6: llmos.v1.LogHandover.heirs:type_name -> llmos.v1.LogPeer
+	6, // 7: llmos.v1.LogHandover.senders:type_name -> llmos.v1.LogPeer
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_removal_proto_init() }
@@ -632,7 +721,7 @@ func file_llmos_v1_removal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_removal_proto_rawDesc), len(file_llmos_v1_removal_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

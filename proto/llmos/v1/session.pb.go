@@ -1533,9 +1533,11 @@ type LogRules struct {
 	Queues map[string]*LogBounds  `protobuf:"bytes,1,rep,name=queues,proto3" json:"queues,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Jobs whose logs and task directories the agent deletes. The first rules of a session list all
 	// recent deletions, and later rules list only the new ones.
-	DeletedJobs   []*DeletedJob `protobuf:"bytes,3440,rep,name=deleted_jobs,json=deletedJobs,proto3" json:"deleted_jobs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DeletedJobs []*DeletedJob `protobuf:"bytes,3440,rep,name=deleted_jobs,json=deletedJobs,proto3" json:"deleted_jobs,omitempty"`
+	// How long the node keeps the files of an ended task. 0 means until the node needs the space.
+	ResultRetentionMs int64 `protobuf:"varint,3700,opt,name=result_retention_ms,json=resultRetentionMs,proto3" json:"result_retention_ms,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *LogRules) Reset() {
@@ -1580,6 +1582,13 @@ func (x *LogRules) GetDeletedJobs() []*DeletedJob {
 		return x.DeletedJobs
 	}
 	return nil
+}
+
+func (x *LogRules) GetResultRetentionMs() int64 {
+	if x != nil {
+		return x.ResultRetentionMs
+	}
+	return 0
 }
 
 // Holdings lists all checkpoints that a node should store. The agent fetches missing checkpoints,
@@ -5482,10 +5491,11 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bholdings\x18\x05 \x01(\v2\x12.llmos.v1.HoldingsR\bholdings\x12/\n" +
 	"\tlog_rules\x18\x14 \x01(\v2\x12.llmos.v1.LogRulesR\blogRules\x12\x17\n" +
 	"\x06strays\x18\xa2\x02 \x03(\tR\x06strays\x12\x1d\n" +
-	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\xcc\x01\n" +
+	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\xfd\x01\n" +
 	"\bLogRules\x126\n" +
 	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x128\n" +
-	"\fdeleted_jobs\x18\xf0\x1a \x03(\v2\x14.llmos.v1.DeletedJobR\vdeletedJobs\x1aN\n" +
+	"\fdeleted_jobs\x18\xf0\x1a \x03(\v2\x14.llmos.v1.DeletedJobR\vdeletedJobs\x12/\n" +
+	"\x13result_retention_ms\x18\xf4\x1c \x01(\x03R\x11resultRetentionMs\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
 	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"\xc6\x01\n" +

@@ -8596,7 +8596,8 @@ type SchedulerConfig struct {
 	// How long capacity stays reserved for a job that preempts other jobs. Default 120,000.
 	ClaimMs     int64  `protobuf:"varint,11,opt,name=claim_ms,json=claimMs,proto3" json:"claim_ms,omitempty"`
 	ModifyIndex uint64 `protobuf:"varint,12,opt,name=modify_index,json=modifyIndex,proto3" json:"modify_index,omitempty"`
-	// How long a finished job that has checkpoints is kept. Default 604,800,000 (7 days).
+	// How long the checkpoints and written files of a finished job are kept. 0 means until a node needs
+	// the space.
 	CheckpointRetentionMs int64 `protobuf:"varint,910,opt,name=checkpoint_retention_ms,json=checkpointRetentionMs,proto3" json:"checkpoint_retention_ms,omitempty"`
 	// How long an unreachable ephemeral node is kept. Default 3,600,000. Negative means forever.
 	EphemeralRetentionMs int64 `protobuf:"varint,1010,opt,name=ephemeral_retention_ms,json=ephemeralRetentionMs,proto3" json:"ephemeral_retention_ms,omitempty"`
