@@ -71,7 +71,8 @@ var taskVariables = map[string][]envRow{
 		{"MASTER_PORT PET_MASTER_PORT", "Always, unless a job with one task finds no free port on its node.", "A free port on which rank 0 can listen for the other ranks. `torchrun` reads `PET_MASTER_PORT`."},
 	},
 	"network": {
-		{"LLMOS_HOST", inEveryTask, "The address on which the task must listen to be reachable from other nodes. The value is the host in the agent's `--listen` setting, or `0.0.0.0`."},
+		{"LLMOS_HOST", inEveryTask, "The address on which the task must listen to be reachable from other nodes. " +
+			"The value is the host in the agent's `--listen` setting, or `0.0.0.0`. A replica can get `127.0.0.1`."},
 		{"LLMOS_PORT_NAME", "The role has a named port. Services, TensorFlow jobs and MPI jobs get a named port automatically.",
 			"The port number that llmos allocated. `NAME` is the port's name in uppercase, with `_` for each character that is not a letter or digit. A service's default port is in `LLMOS_PORT_HTTP`."},
 		{"LLMOS_PEER_HOST_NAME", withRoles, "The host of a role's first task. `NAME` is the role's name in uppercase, as in `LLMOS_PEER_HOST_ENGINE`."},
