@@ -94,7 +94,9 @@ func (s *shim) executeContainer() Exit {
 	stopPauses := s.startPauseServer(k.pause)
 	o = k.supervise(o)
 	stopPauses()
-	k.copyOutResults(o)
+	if err := k.copyOutResults(o); err != nil {
+		o.recordFailure(controlRequest{Reason: err.Error(), Graceful: true})
+	}
 	return s.finalizeExit(id, o, k.exit)
 }
 

@@ -1,8 +1,10 @@
 package exec
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -107,28 +109,30 @@ func (t *containerTask) ensureTmpDir(ctx context.Context) {
 
 // copyOutResults copies the declared results of a successful task from the container's working
 // directory to the task's home directory, where the agent collects results. A result that already
-// exists in the home directory is not copied.
-func (t *containerTask) copyOutResults(o stopCause) {
+// exists in the home directory is not copied. After an error, a result can be incomplete.
+func (t *containerTask) copyOutResults(o stopCause) error {
 	home := HomeDir(t.shim.dir)
 	if t.workdir == t.shim.spec.defaultWorkdir(t.shim.dir) || t.exit.code != 0 || o.stopRequested || o.failReason != "" {
-		return
+		return nil
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	done := make(chan struct{})
+	done := make(chan error, 1)
 	go func() {
-		defer close(done)
+		var failures error // the other results are still copied, so that the owner can pull them
 		for _, path := range t.shim.spec.Results {
 			if err := t.copyOutResult(ctx, home, path); err != nil && !docker.IsNotFound(err) {
-				t.shim.logNotice("cannot copy the result " + path + " out of the container: " + err.Error())
+				failures = cmp.Or(failures, fmt.Errorf("cannot copy the result %s out of the container: %w", path, err))
 			}
 		}
+		done <- failures
 	}()
 	select {
-	case <-done:
+	case err := <-done:
+		return err
 	case <-t.shim.killCh:
 		cancel()
-		<-done
+		return <-done
 	}
 }
 
