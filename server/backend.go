@@ -345,7 +345,7 @@ func (s *Server) controllerConfig() controller.Config {
 	t := s.cfg.Timing
 	return controller.Config{HeartbeatInterval: t.AgentHeartbeatInterval, UnreachableAfter: t.UnreachableAfter, AttemptKey: s.deriveAttemptKey, ProofKey: s.deriveProofKey(),
 		GatewayCA: s.gatewayCA,
-		LeaderID: s.ServerID(), ServerAddrs: s.serverAddrs, LoadLocation: time.LoadLocation, ClockJumpSince: s.clock.JumpedSince, GPUChargeInterval: t.GPUChargeInterval}
+		LeaderID:  s.ServerID(), ServerAddrs: s.serverAddrs, LoadLocation: time.LoadLocation, ClockJumpSince: s.clock.JumpedSince, GPUChargeInterval: t.GPUChargeInterval}
 }
 
 // Archive returns the archive of finished jobs that have left the state.

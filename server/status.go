@@ -43,7 +43,9 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 	out.LeaderId, out.LeaderAddr, _ = s.Leader()
 	if !local {
 		out.GatewayCa = s.gatewayCA()
-		listGateways := func(c *controller.Controller) { out.Gateways, out.GatewayPublicUrl = c.GatewayURLs(), c.PublicGatewayURL() }
+		listGateways := func(c *controller.Controller) {
+			out.Gateways, out.GatewayPublicUrl = c.GatewayURLs(), c.PublicGatewayURL()
+		}
 		if s.queryController(listGateways) {
 			out.Upgrade, out.ClockAheadMs = s.members.upgradeStatus(), s.clock.LocalSkew().Milliseconds()
 		}

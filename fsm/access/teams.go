@@ -49,5 +49,6 @@ func IsolateTeams(txn *state.Txn) {
 	config := proto.CloneOf(txn.SchedulerConfig())
 	config.MultiTeam = true
 	txn.PutSchedulerConfig(config)
-	addEvent(txn, "config.changed", "the setting %s was turned on, because two top-level queues have different members", state.MultiTeamSetting)
+	addEvent(txn, "config.changed", "the setting %s was turned on, because two top-level queues have different members",
+		state.MultiTeamSetting)
 }

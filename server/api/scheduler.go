@@ -50,7 +50,8 @@ func (s *clusterService) SetSchedulerConfig(ctx context.Context, req *pb.SetSche
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the scheduler configuration was changed by another request").Hint("to see the current configuration, run: llmos config get")
 	}
 	config.ModifyIndex = 0
-	cmd := &pb.SetSchedulerConfig{Config: config, User: callerUserID(ctx), ChangesMultiTeam: state.ChangesMultiTeam(st.SchedulerConfig(), config)}
+	cmd := &pb.SetSchedulerConfig{Config: config, User: callerUserID(ctx)}
+	cmd.ChangesMultiTeam = state.ChangesMultiTeam(st.SchedulerConfig(), config)
 	if cmd.ChangesMultiTeam {
 		if err := authorizeMultiTeamChange(ctx); err != nil {
 			return nil, err
@@ -67,7 +68,7 @@ func (s *clusterService) SetSchedulerConfig(ctx context.Context, req *pb.SetSche
 	case !st.IsMultiTeam():
 		resp.Warnings = securitycheck.MultiTeamWarnings(now, now)
 	case !config.MultiTeam:
-		resp.Warnings = []string{"the setting " + state.MultiTeamSetting + " stays on, because the cluster has several teams; " + multiTeamOptOut}
+		resp.Warnings = []string{state.MultiTeamSetting + " stays on, because the cluster has several teams; " + multiTeamOptOut}
 	}
 	return resp, nil
 }

@@ -154,7 +154,9 @@ func (d *decoder) decodeSecrets(n *yamlNode, field string, r *pb.RoleSpec) {
 				d.boolReader(&use.Hide)(n, field)
 				use.Show = !use.Hide
 			}
-			d.decodeMapping(e.value, at+".", []fieldRule{{"secret", d.stringReader(&use.Secret)}, {"env", d.boolReader(&use.Env)}, {"hide", readHide}})
+			d.decodeMapping(e.value, at+".", []fieldRule{
+				{"secret", d.stringReader(&use.Secret)}, {"env", d.boolReader(&use.Env)}, {"hide", readHide},
+			})
 		} else {
 			d.stringReader(&use.Secret)(e.value, at)
 		}

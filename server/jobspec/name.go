@@ -19,8 +19,8 @@ var (
 
 func isValidName(s string) bool { return len(s) <= maxNameBytes && namePattern().MatchString(s) }
 
-// isValidQueueName reports whether s is a sequence of valid names separated by "/".
-func isValidQueueName(s string) bool {
+// IsValidQueueName reports whether s is a sequence of valid names separated by "/".
+func IsValidQueueName(s string) bool {
 	return len(s) <= limits.IDBytes && !slices.ContainsFunc(strings.Split(s, "/"), func(part string) bool { return !isValidName(part) })
 }
 

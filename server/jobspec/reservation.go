@@ -31,7 +31,7 @@ func ValidateReservation(r *pb.Reservation) error {
 	if r.Where != nil {
 		c.checkWhere("where", r.Where)
 	}
-	if r.Queue != "" && !isValidQueueName(r.Queue) {
+	if r.Queue != "" && !IsValidQueueName(r.Queue) {
 		c.addErrorf("queue", "invalid queue name %s", quoteInput(r.Queue)).Hint(nameHint)
 	}
 	if r.Queue != "" && r.Kind == pb.ReservationKind_RESERVATION_KIND_MAINTENANCE {

@@ -69,7 +69,7 @@ func isValidSecretReference(text string) bool {
 	if !hasQueue {
 		queue, name = "", text
 	}
-	return len(name) <= maxSecretNameBytes && secretPattern().MatchString(name) && (queue == "" || isValidQueueName(queue))
+	return len(name) <= maxSecretNameBytes && secretPattern().MatchString(name) && (queue == "" || IsValidQueueName(queue))
 }
 
 // validateSecretUses returns the errors in the secrets of r. Field paths are relative to the role.

@@ -49,7 +49,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	if s.Kind < 0 || s.Kind > pb.JobKind_JOB_KIND_SERVICE {
 		vl.addErrorf("kind", "job kind %d is not supported by this version", s.Kind).Hint("use batch or service")
 	}
-	if s.Queue != "" && !isValidQueueName(s.Queue) {
+	if s.Queue != "" && !IsValidQueueName(s.Queue) {
 		vl.addErrorf("queue", "invalid queue name %s", quoteInput(s.Queue)).Hint(nameHint)
 	}
 	vl.checkIntRange("priority", int64(s.Priority), 0, limits.Priority)

@@ -77,7 +77,7 @@ func (v *queueValidator) checkName(i int, q *pb.Queue) {
 		v.addErrorf(i, "name", "the queue has no name").Hint(nameHint)
 		return
 	}
-	if !isValidQueueName(q.Name) {
+	if !IsValidQueueName(q.Name) {
 		v.addErrorf(i, "name", "invalid queue name %s", quoteInput(q.Name)).Hint(nameHint)
 		return
 	}

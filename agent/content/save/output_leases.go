@@ -20,7 +20,8 @@ import (
 // This file holds the leases on a task's shared outputs. The task's directory lists the leases, so
 // that the next agent process can renew them.
 
-var errLeaseRevoked = errors.New("another job started to use the same path while this node's agent was stopped or could not reach the file system; " +
+var errLeaseRevoked = errors.New("another job started to use the same path " +
+	"while this node's agent was stopped or could not reach the file system; " +
 	"run the job again")
 
 // OutputLeases renews the leases of one task. It is nil for a task that needs none.

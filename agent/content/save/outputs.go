@@ -193,7 +193,8 @@ func (res *Results) waitForSpace(
 		m, err := add()
 		if err == nil && m.NumFiles() > maxOutputFiles {
 			res.manager.Store.Unpin(m.Digest())
-			return nil, fmt.Errorf("the output has %d files, and the limit is %d; put small files into archives", m.NumFiles(), maxOutputFiles)
+			return nil, fmt.Errorf("the output has %d files, and the limit is %d; put small files into archives",
+				m.NumFiles(), maxOutputFiles)
 		}
 		if !errors.Is(err, checkpoint.ErrNoSpace) || res.manager.Now().After(deadline) {
 			return m, err

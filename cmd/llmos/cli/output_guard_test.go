@@ -175,7 +175,7 @@ slurm
 slurm check $(printf '#!/bin/sh\n#SBATCH -N 2\n' >job.sbatch && echo job.sbatch)
 slurm install links
 service install
-login $(llmos token create --for second --role admin -q) --server $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second
+login $(llmos token create --for al --role admin -q) --server $(llmos status -o json|grep -o '127.0.0.1:[0-9]*'|head -1) --client-dir second
 context
 context ls --client-dir second
 context set-servers $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"llmos/fsm/state"
 	"llmos/proto/limits"
+	"llmos/server/jobspec"
 )
 
 // TrustQueueUsage describes the flag --trust-queue of the commands that run an agent.
@@ -17,8 +17,9 @@ func ParseTrustedQueues(values []string) ([]string, error) {
 	var queues []string
 	for _, value := range values {
 		for queue := range strings.SplitSeq(value, ",") {
-			if queue != state.TrustsAllQueues && !state.IsValidQueueName(queue) {
-				return nil, InvalidInputf("invalid queue name %q", queue).At("--trust-queue", 0).Hint("use a name such as vision, or / for all queues")
+			if queue != "/" && !jobspec.IsValidQueueName(queue) {
+				return nil, InvalidInputf("invalid queue name %q", queue).At("--trust-queue", 0).
+					Hint("use a name such as vision, or / for all queues")
 			}
 			queues = append(queues, queue)
 		}

@@ -56,7 +56,8 @@ var resources = mapping(
 )
 
 var secret = mapping(
-	Field{"secret", text, Required, "hf-token", "The name of a personal secret, or of a secret in the job's queue or in a parent queue. `QUEUE/NAME` selects that queue's secret."},
+	Field{"secret", text, Required, "hf-token",
+		"The name of a personal secret, or of a secret in the job's queue or in a parent queue. `QUEUE/NAME` selects that queue's secret."},
 	Field{"env", boolean, "`false`", "true", "If `true`, the task also receives the secret as the environment variable `NAME`."},
 	Field{"hide", boolean, "`true`", "false", "Masks the secret's value in the task's log. Values shorter than 12 bytes are not masked."},
 )

@@ -120,7 +120,8 @@ func TestInputOmitsNoDependency(t *testing.T) {
 	write("web")
 	write("cleaned", "--after", "web", "--input", "data")
 	read := func(first, second string) commandResult {
-		return l.runCLI("run", "--wait", "--after", first, "--after", second, "--input", "data", "--", "sh", "-c", "cat $LLMOS_INPUTS/data/out")
+		return l.runCLI("run", "--wait", "--after", first, "--after", second, "--input", "data", "--",
+			"sh", "-c", "cat $LLMOS_INPUTS/data/out")
 	}
 	read("web", "cleaned").checkOutput(0)
 	read("books", "web").

@@ -109,7 +109,8 @@ func TestViewerReadsNoSecretInLogOrCommand(t *testing.T) {
 		c.Must(set.Run())
 	}
 	job := filepath.Join(t.TempDir(), "job.yaml")
-	c.Must(os.WriteFile(job, []byte(`{name: train, queue: red, workdir: /, code: shared, command: [sh, -c, "echo $A $B done", --api-key, engine-key],
+	c.Must(os.WriteFile(job, []byte(`{name: train, queue: red, workdir: /, code: shared,
+  command: [sh, -c, "echo $A $B done", --api-key, engine-key],
   secrets: {A: {secret: token, env: true}, B: {secret: bucket, env: true, hide: false}}}`), 0o600))
 	c.mustRunCLI(rita, "run", "--wait", job)
 	c.waitForLogAs(rita, "train-1", "done")

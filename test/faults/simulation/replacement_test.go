@@ -18,7 +18,8 @@ func (c *cluster) checkReplacementPassesWaitingGang() {
 		c.commitText(`stop_job {job_id: %q}`, service.Id)
 	}
 	// A blocked job gets a reservation at once.
-	c.commitText(`set_scheduler_config {config {multi_team_off: true, hold_after_ms: 1, health_drain_percent: %d}}`, c.promises.hooks.drainPercent)
+	c.commitText(`set_scheduler_config {config {multi_team_off: true, hold_after_ms: 1, health_drain_percent: %d}}`,
+		c.promises.hooks.drainPercent)
 	c.promises.progressedAt = c.Now()
 	trainer := c.users.submit("ada", "train", run)
 	if trainer == "" { // a fault has destroyed the initial weights

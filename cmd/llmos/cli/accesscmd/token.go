@@ -148,7 +148,8 @@ To create an API key for the model gateway, see "llmos key create".`,
 	var output clibase.OutputFormat
 	c.AddFlags(cmd)
 	output.AddFlag(cmd)
-	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server or agent; with --for, one of viewer, member, operator, admin or gateway")
+	cmd.Flags().StringVar(&o.role, "role", "agent",
+		"create the token for this `ROLE`: server or agent; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
 	cmd.Flags().StringArrayVar(&o.queues, "queue", nil, "for an agent token, limit the nodes to `QUEUE` and its child queues (repeatable); with --for, grant --role in that queue, where / means all queues")
 	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for or --reusable; --reusable changes the default to 90d")
@@ -158,7 +159,8 @@ To create an API key for the model gateway, see "llmos key create".`,
 	cmd.Flags().BoolVar(&o.ephemeral, "ephemeral", false, "with --reusable, remove the token's nodes automatically when they stay unreachable")
 	cmd.Flags().BoolVar(&o.expireLogin, "expire-login", false, "with --for, end the user's login when the token expires")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
-	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
+	roles := []string{"server", "agent", "viewer", "member", "operator", "admin", "gateway"}
+	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.name != "" && !cmd.Flags().Changed("role") {
 			o.role = ""
@@ -252,6 +254,6 @@ func showToken(a *clibase.App, resp *pb.CreateJoinTokenResponse, o *tokenFlags, 
 	if len(resp.NodeQueues) > 0 {
 		a.Eprintf("nodes that join with this token are limited to these queues and their child queues: %s\n", strings.Join(resp.NodeQueues, ", "))
 	}
-	a.EprintData("this token lets %s join the cluster until %s; to use the token, save the token in a file on the new host and run:\n  %s\n",
-		who, until, use)
+	a.EprintData("this token lets %s join the cluster until %s; "+
+		"to use the token, save the token in a file on the new host and run:\n  %s\n", who, until, use)
 }

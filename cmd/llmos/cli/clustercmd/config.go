@@ -100,7 +100,8 @@ The setting security.multi_team applies the defaults for teams that do not trust
 turns on when two top-level queues have different members. Only an administrator can change the setting.
 
 Run "llmos config get" to list the available settings.`,
-		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n  llmos config set order=default\n  llmos config set security.multi_team=off",
+		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n" +
+			"  llmos config set order=default\n  llmos config set security.multi_team=off",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, assignment := range args { // validate before contacting a server
 				if err := jobspec.SetSchedulerSetting(&pb.SchedulerConfig{}, assignment); err != nil {

@@ -69,7 +69,8 @@ func loginAfterSetup(ctx context.Context, a *clibase.App, r *setup.Runner, c set
 		}
 		addrs = append(addrs, local)
 	}
-	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: id})
+	request := transport.JoinRequest{Addrs: addrs, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: id}
+	joined, err := transport.Join(ctx, request)
 	if err != nil {
 		return false, fault.From(fmt.Errorf("cannot log in: %w", err)).Hint("allow this machine to reach port 7300 of the servers, or allow TCP forwarding in sshd; then run the same command again")
 	}

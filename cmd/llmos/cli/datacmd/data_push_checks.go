@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/cli/clibase"
-	"llmos/fsm/access"
 	"llmos/proto/fault"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
@@ -91,7 +90,7 @@ func checkArtifactQueue(ctx context.Context, s *clibase.Session, timeout time.Du
 	}
 	// After any other error, the artifact is new or the servers reject the new version.
 	for _, view := range list.GetArtifacts() {
-		if cmp.Or(view.GetArtifact().GetQueue(), access.RootQueue) != queue {
+		if cmp.Or(view.GetArtifact().GetQueue(), "/") != queue {
 			return clibase.InvalidInputf("--queue applies only to a new artifact, and %s exists with another sharing setting", name).
 				Hint("omit --queue, or first run: llmos data share %s --queue %s", name, queue)
 		}

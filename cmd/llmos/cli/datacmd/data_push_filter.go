@@ -22,7 +22,8 @@ type pushFilter struct {
 func newPushFilter(exclude []string) (*pushFilter, error) {
 	isExcluded, err := chunk.NewExcludeFilter(exclude)
 	if err != nil {
-		return nil, clibase.InvalidInputf("%w", err).At("--exclude", 0).Hint("use .gitignore patterns, such as '*.bin', checkpoints/ or /data/raw")
+		return nil, clibase.InvalidInputf("%w", err).At("--exclude", 0).
+			Hint("use .gitignore patterns, such as '*.bin', checkpoints/ or /data/raw")
 	}
 	// The last matching pattern decides, so a negated --exclude includes a credential.
 	isCredential, err := chunk.NewExcludeFilter(slices.Concat(project.CredentialNames, exclude))

@@ -151,14 +151,14 @@ func uploadLocalFiles(ctx context.Context, a *clibase.App, s *clibase.Session, p
 	if err != nil {
 		return err
 	}
-	bar.Clear()
-	filter.reportCredentials(a)
 	if err := rejectExcludedFile(path, files, p.exclude); err != nil {
 		return err
 	}
 	if err := verifyLocalChecksum(ctx, path, files, p.sha256); err != nil {
 		return err
 	}
+	bar.Clear()
+	filter.reportCredentials(a)
 	_, err = SendLocalFiles(ctx, s, path, files, req, bar)
 	return err
 }

@@ -85,7 +85,7 @@ when your login ends or when you lose the member role. In a task, the key ends w
 	f.SortFlags = false
 	f.StringVar(&o.name, "name", "", "give the API key a `NAME`, such as the name of the client application")
 	f.StringVar(&o.queue, "queue", "",
-		"restrict the API key to services in `QUEUE` and its child queues; / means all queues that you may use (default: your default queue)")
+		"restrict the API key to services in `QUEUE` and its child queues; / means all of your queues (default: your default queue)")
 	f.StringVar(&o.expires, "expires", "", "make the API key expire after `DURATION`, such as 30d (default: never)")
 	f.StringVar(&o.requestsPerMin, "requests-per-min", "", "limit the API key to `N` requests per minute (default: no limit)")
 	f.StringVar(&o.tokensPerMin, "tokens-per-min", "", "limit the API key to `N` prompt and completion tokens per minute, such as 100k (default: no limit)")
