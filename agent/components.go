@@ -111,6 +111,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	journaled, _ := j.Assignments()
 	volumes := volume.New(contentManager, journaled)
 	endedTasks := logstore.NewTaskDirRetention(site, cfg.Log)
+	endedTasks.Disk = newTaskDisk(data, contentManager)
 	logs, err := newLogReplicator(cfg, data, site, endedTasks)
 	if err != nil {
 		return nil, err
@@ -142,8 +143,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		portableDataDir: cfg.PortableDataDir, paths: paths, fetchGangList: newGangListFetcher(data.creds),
 	})
 	devices.DiskBytesAccounted = func() int64 {
-		u := contentManager.Store.Usage()
-		return sup.diskQuotaUsed.Load() + u.Bytes - u.Pinned + contentManager.IdleEnvironmentBytes()
+		return sup.diskQuotaUsed.Load() + endedTasks.Disk.CacheBytes() + endedTasks.ReclaimableBytes()
 	}
 	reachability := &serverconn.ReachabilityMonitor{Creds: data.creds, Node: devices.Record, TaskNetwork: cfg.TaskNetwork, Port: port, Log: cfg.Log}
 	sessionManager := &sessionManager{
@@ -297,6 +297,21 @@ func ensureTmpfsDirs(cfg Config) (dirs []string) {
 		dirs = append(dirs, dir)
 	}
 	return dirs
+}
+
+// newTaskDisk describes the file system of the data directory, with the caches of the content store.
+func newTaskDisk(h *dataDir, manager *content.Manager) logstore.Disk {
+	return logstore.Disk{
+		Stat: func() resourcepolicy.DiskStats { return device.StatDisk(h.Path()) },
+		CacheBytes: func() int64 {
+			u := manager.Store.Usage()
+			return u.Bytes - u.Pinned + manager.IdleEnvironmentBytes()
+		},
+		EvictCaches: func() {
+			manager.EvictIdleEnvironments()
+			manager.Store.EvictAllIdle()
+		},
+	}
 }
 
 // newLogReplicator creates the log replicator, which copies to cfg.LogStore if that is set.

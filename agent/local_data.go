@@ -65,6 +65,8 @@ func (m *localDataMonitor) run(ctx context.Context) {
 			return
 		case <-m.logs.Changed():
 			m.refresh()
+		case <-m.endedTasks.Changed():
+			m.refresh()
 		case order := <-m.orders:
 			stop()
 			stop = m.startHandover(ctx, order)
@@ -131,6 +133,8 @@ func (m *localDataMonitor) update(change func(*pb.LocalData)) {
 		Logs:             old.GetLogs(),
 		UnreplicatedLogs: m.logs.HasUnreplicatedLogs(),
 		InheritedLogs:    m.logs.HasInheritedLogs(),
+		MissingDiskBytes: m.endedTasks.MissingDiskBytes(),
+		DeletedFiles:     m.endedTasks.DeletedFiles(),
 	}
 	change(data)
 	if old == nil || !proto.Equal(old, data) {

@@ -502,6 +502,7 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 			r := sup.newTaskRunner(t)
 			r.startsOnFullDisk = onFullDisk[id]
 			r.hookSiblings = sup.hookSiblings(assignment)
+			r.diskClaim = sup.newDiskClaim(assignment)
 			start := r.startTask
 			if a.ReuseFrom != "" {
 				start = sup.transferParkedProcesses(sup.tasks[a.ReuseFrom], assignment.GetTask(), r)

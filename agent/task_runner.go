@@ -55,7 +55,8 @@ type taskRunner struct {
 	inherited        bool // the task was started by an earlier agent of a portable data directory
 	startsOnFullDisk bool // the task was admitted so that it can delete the files of a volume
 
-	hookSiblings []*pb.Assignment // see supervisor.hookSiblings; set only for a task that is starting
+	hookSiblings []*pb.Assignment            // see supervisor.hookSiblings; set only for a task that is starting
+	diskClaim    func(context.Context) error // see supervisor.newDiskClaim; may be nil
 
 	restored *restore.Mount            // serves the task's on-demand files; may be nil
 	renames  *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil

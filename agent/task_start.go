@@ -22,6 +22,7 @@ type startStage func(*taskStart, context.Context) error
 // user's paths must be abandonable.
 var startStages = []startStage{
 	(*taskStart).waitForPaths,
+	(*taskStart).claimDisk,
 	unlessSharedDirHangs(abandonable((*taskStart).prepareSpec)),
 	(*taskStart).waitForSelfTests,
 	(*taskStart).runProlog,

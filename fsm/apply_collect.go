@@ -27,7 +27,14 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 			ids = a.txn.AppendDeletableJobs(ids, id, limit)
 		}
 	}
+	lowDiskNodes := map[string]string{}
+	for _, job := range c.LowDiskJobs {
+		if job.GetJobId() != "" {
+			lowDiskNodes[job.JobId] = job.NodeId
+		}
+	}
 	for _, id := range ids {
+		a.deleteResults(a.txn.Job(id), lowDiskNodes)
 		a.deleteJob(id)
 	}
 	for _, id := range a.txn.RequestsBefore(c.RequestsBeforeMs, limit) {

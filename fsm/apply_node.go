@@ -108,6 +108,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 		return f
 	}
 	a.addNodeEvents(old, a.txn.Node(n.Id))
+	a.recordDeletedFiles(old, a.txn.Node(n.Id))
 	a.notifyNodeChange(old, a.txn.Node(n.Id))
 	if f := a.registerPoolNode(a.txn.Node(n.Id)); f != nil {
 		return f

@@ -9,8 +9,6 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
-	"llmos/proto/util/humanize"
 )
 
 // This file updates a gang's recovery points when its tasks succeed. Such a task writes no further
@@ -104,8 +102,12 @@ func (a *applier) notePartialSave(job *pb.Job) *pb.Fault {
 	if first == nil {
 		return nil
 	}
-	notice := fmt.Sprintf("the save %s "+partialSaveText+"; to download its files, run within %s: llmos pull --rank %d %s",
-		first.Name, humanize.Plural(int(taskconventions.WrittenFilesRetention.Hours()/24), "day"), first.Rank, job.Id)
+	deadline := ""
+	if !a.txn.Supports(stateversion.LastingResults) {
+		deadline = " within 7 days"
+	}
+	notice := fmt.Sprintf("the save %s "+partialSaveText+"; to download its files, run%s: llmos pull --rank %d %s",
+		first.Name, deadline, first.Rank, job.Id)
 	if job.FilesNotice != "" {
 		notice += "; " + job.FilesNotice
 	}

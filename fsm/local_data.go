@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -25,6 +26,15 @@ func (a *applier) localDataAtStateVersion(report *pb.LocalData) *pb.LocalData {
 	}
 	if data.Quarantined != nil {
 		data.Quarantined.Names = nil
+	}
+	data.DeletedFiles = nil
+	if !a.txn.Supports(stateversion.LastingResults) {
+		data.MissingDiskBytes = 0
+		return data
+	}
+	for _, d := range report.DeletedFiles[max(len(report.DeletedFiles)-limits.DeletedFilesPerReport, 0):] {
+		record := &pb.DeletedFiles{TaskId: truncateText(d.GetTaskId()), DeletedMs: d.GetDeletedMs(), Cause: truncateText(d.GetCause())}
+		data.DeletedFiles = append(data.DeletedFiles, record)
 	}
 	return data
 }

@@ -80,6 +80,7 @@ func (a *applier) deleteExpiredVersions(refs []*pb.ArtifactRef) {
 		} else if state.IsVersionExpired(v, a.txn.TimeMS()) && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
 			a.txn.DeleteArtifactVersion(v)
 			a.updateArtifactAfterRemoval(v)
+			a.recordExpiredWrittenFiles(v)
 		}
 	}
 }

@@ -14,7 +14,6 @@ import (
 	"slices"
 	"sync"
 	"syscall"
-	"time"
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
@@ -75,7 +74,7 @@ func KeepWrittenFiles(taskDir string) error {
 		return nil // a concurrent call has finished
 	}
 	defer f.Close()
-	c := cleaner{keepAll: exec.IsWorkdirRetained(taskDir, time.Now())}
+	c := cleaner{keepAll: exec.IsWorkdirRetained(taskDir)}
 	kept := true
 	if err = errors.Join(gob.NewDecoder(f).Decode(&c.index), procfs.CheckNoMountsUnder(taskDir)); err == nil {
 		if c.root, err = openFinishedHome(taskDir); err == nil {
@@ -126,7 +125,7 @@ func DropSaves(taskDir string, saves []string) error {
 		}
 	}
 	if IsHomeEmpty(taskDir) {
-		exec.ReleaseWrittenFiles(taskDir, time.Now().Add(time.Hour))
+		return exec.ReleaseWorkdir(taskDir)
 	}
 	return nil
 }

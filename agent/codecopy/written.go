@@ -15,7 +15,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 	"unicode/utf8"
 
 	"llmos/agent/exec"
@@ -71,7 +70,7 @@ func Scan(taskDir string, excluded []string) (*Written, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	isCleaned := err != nil && exec.IsWorkdirRetained(taskDir, time.Now())
+	isCleaned := err != nil && exec.IsWorkdirRetained(taskDir)
 	w := &Written{layout: layout{Links: map[string]string{}, DirModes: map[string]fs.FileMode{}}}
 	if err := w.openHome(taskDir); errors.Is(err, fs.ErrNotExist) {
 		return w, nil

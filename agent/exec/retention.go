@@ -2,6 +2,7 @@ package exec
 
 import (
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,9 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// WorkdirRetention is how long a finished task's working directory is kept if the task's results
-// could not be stored elsewhere.
-const WorkdirRetention = 7 * 24 * time.Hour
+// The times for which a retained working directory stays even if the disk is nearly full.
+const (
+	// MaxWorkdirProtection applies after RetainWorkdir.
+	MaxWorkdirProtection   = 7 * 24 * time.Hour
+	writtenFilesProtection = 24 * time.Hour
+)
+
+// storedMarkerFile marks a task whose written files are all stored in the cluster.
+const storedMarkerFile = "stored"
 
 // retainMarkerFile marks a task whose working directory must be kept.
 const retainMarkerFile = "held"
@@ -87,43 +94,61 @@ func HasUnstoredFiles(dir string) bool {
 	return err == nil || hasFallbackMarker(dir)
 }
 
-// RetainWorkdir marks the working directory of the task in dir to be kept for WorkdirRetention
-// after the task exits.
+// MarkFilesStored records that the cluster has stored all written files of the task in dir.
+func MarkFilesStored(dir string) error {
+	return os.WriteFile(filepath.Join(dir, storedMarkerFile), nil, 0o600)
+}
+
+// HasOnlyStoredFiles reports whether the working directory of the task in dir is known to be a mere copy.
+func HasOnlyStoredFiles(dir string) bool {
+	mark, _ := os.ReadFile(filepath.Join(dir, retainMarkerFile))
+	return string(mark) == storedFilesMark && !HasUnstoredFiles(dir)
+}
+
+// RetainWorkdir marks the working directory of the task in dir to be kept after the task exits.
 func RetainWorkdir(dir string) error {
 	return writeMarker(dir, retainMarkerFile, "")
 }
 
-// IsWorkdirRetained reports whether the working directory of the task in dir must still be kept. If
-// the exit record is unreadable, the retention period starts at the time of RetainWorkdir.
-func IsWorkdirRetained(dir string, now time.Time) bool {
+// IsWorkdirRetained reports whether the working directory of the task in dir must be kept.
+func IsWorkdirRetained(dir string, _ ...time.Time) bool {
+	_, err := os.Stat(filepath.Join(dir, retainMarkerFile))
+	return err == nil || hasFallbackMarker(dir)
+}
+
+// WorkdirRetainedSince returns the end of the task in dir, if its working directory is retained. If
+// the exit record is unreadable, the time of RetainWorkdir counts.
+func WorkdirRetainedSince(dir string) (since time.Time, isRetained bool) {
 	info, err := os.Stat(filepath.Join(dir, retainMarkerFile))
 	if err != nil && hasFallbackMarker(dir) {
 		info, err = os.Stat(dir)
 	}
 	if err != nil {
-		return false
+		return time.Time{}, false
 	}
-	from := info.ModTime()
 	if exit, err := ReadExit(dir); err == nil && exit != nil && exit.EndedMS > 0 {
-		from = time.UnixMilli(exit.EndedMS)
+		return time.UnixMilli(exit.EndedMS), true
 	}
-	return now.Before(from.Add(WorkdirRetention))
+	return info.ModTime(), true
 }
 
 // The contents of retainMarkerFile after RetainWrittenFiles.
 const (
 	writtenFilesMark = "written files"
 	scratchFilesMark = "scratch"
+	storedFilesMark  = "stored files"
 )
 
-// RetainWrittenFiles is like RetainWorkdir, but lets ReleaseWrittenFiles end the retention early. For
-// scratch files, ReleaseScratchFiles can do so too. It does not weaken an earlier RetainWorkdir.
+// RetainWrittenFiles is like RetainWorkdir, but with a shorter MinWorkdirRetention, which is 0 for
+// scratch files and after MarkFilesStored. It does not weaken an earlier RetainWorkdir.
 func RetainWrittenFiles(dir string, scratch bool) error {
-	if IsWorkdirRetained(dir, time.Now()) {
+	if IsWorkdirRetained(dir) {
 		return nil
 	}
 	mark := writtenFilesMark
-	if scratch {
+	if _, err := os.Stat(filepath.Join(dir, storedMarkerFile)); err == nil {
+		mark = storedFilesMark
+	} else if scratch {
 		mark = scratchFilesMark
 	}
 	return writeMarker(dir, retainMarkerFile, mark)
@@ -136,17 +161,35 @@ func RetainsOnlyWrittenFiles(dir string) bool {
 	return err == nil && info.Size() > 0
 }
 
-// ReleaseScratchFiles undoes a RetainWrittenFiles for scratch files, and reports whether it did so.
-func ReleaseScratchFiles(dir string) bool {
-	marker := filepath.Join(dir, retainMarkerFile)
-	mark, _ := os.ReadFile(marker)
-	return string(mark) == scratchFilesMark && os.Remove(marker) == nil
+// MinWorkdirRetention returns how long the retained working directory of the task in dir stays, even if the
+// disk is nearly full.
+func MinWorkdirRetention(dir string) time.Duration {
+	mark, _ := os.ReadFile(filepath.Join(dir, retainMarkerFile)) // an unreadable marker gets the longest time
+	switch string(mark) {
+	case scratchFilesMark, storedFilesMark:
+		return 0
+	case writtenFilesMark:
+		return writtenFilesProtection
+	}
+	return MaxWorkdirProtection
 }
 
-// ReleaseWrittenFiles undoes a RetainWrittenFiles from before the given time, and reports whether it
-// did so.
-func ReleaseWrittenFiles(dir string, before time.Time) bool {
-	marker := filepath.Join(dir, retainMarkerFile)
-	info, err := os.Stat(marker)
-	return err == nil && info.Size() > 0 && info.ModTime().Before(before) && os.Remove(marker) == nil
+// ReleaseWorkdir ends the retention of the working directory of the task in dir.
+func ReleaseWorkdir(dir string) error {
+	if err := os.Remove(filepath.Join(dir, retainMarkerFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	info, err := os.Stat(dir)
+	if err != nil || info.Mode()&os.ModeSticky == 0 {
+		return err
+	}
+	return os.Chmod(dir, info.Mode()&^os.ModeSticky)
+}
+
+// DeleteWorkdir deletes the retained working directory of the finished task in dir.
+func DeleteWorkdir(dir string) error {
+	if err := ReleaseWorkdir(dir); err != nil {
+		return err
+	}
+	return PruneTaskDir(dir)
 }

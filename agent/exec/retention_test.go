@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 )
 
 func TestWorkdirIsRetainedIfNoMarkerCanBeCreated(t *testing.T) {
@@ -36,8 +35,11 @@ func TestWorkdirIsRetainedIfNoMarkerCanBeCreated(t *testing.T) {
 			if !HasUnstoredFiles(dir) {
 				t.Error("HasUnstoredFiles() = false, want true")
 			}
-			if IsWorkdirRetained(dir, time.Now().Add(WorkdirRetention+time.Hour)) {
-				t.Error("IsWorkdirRetained() after the retention period = true, want false")
+			if err := DeleteWorkdir(dir); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := os.Stat(HomeDir(dir)); err == nil || IsWorkdirRetained(dir) {
+				t.Error("the working directory is still retained after DeleteWorkdir(), want it deleted")
 			}
 		})
 	}

@@ -218,7 +218,7 @@ func (r *Replicator) signalChange() {
 // SetRetentionRules sets the log retention rules. A nil value is ignored.
 func (r *Replicator) SetRetentionRules(rules *pb.LogRules) {
 	if r != nil && rules != nil {
-		r.rules.Store(&pb.LogRules{Queues: rules.Queues})
+		r.rules.Store(&pb.LogRules{Queues: rules.Queues, ResultRetentionMs: rules.ResultRetentionMs})
 		r.deletions.add(rules.DeletedJobs, time.Now())
 	}
 }
@@ -230,6 +230,7 @@ func (r *Replicator) Run(ctx context.Context) {
 	work.Go(func() { r.shipper.run(ctx) })
 	nextExternalPrune := time.Now().Add(externalPruneInterval)
 	nextPrune, stillFull := time.Now().Add(pruneInterval), false
+	var resultRetentionMS int64 // at the last prune
 	tick := time.NewTicker(diskCheckInterval)
 	defer tick.Stop()
 	for {
@@ -242,11 +243,12 @@ func (r *Replicator) Run(ctx context.Context) {
 		if rules == nil {
 			continue // delete nothing until the retention rules are known
 		}
-		hasNewDeletions := r.deletions.takeChange()
-		if !hasNewDeletions && time.Now().Before(nextPrune) && (stillFull || r.BytesToFree() == 0) {
+		hasNewRules := r.deletions.takeChange() || rules.ResultRetentionMs != resultRetentionMS
+		resultRetentionMS = rules.ResultRetentionMs
+		if !hasNewRules && time.Now().Before(nextPrune) && (stillFull || r.BytesToFree() == 0) {
 			continue
 		}
-		rules = &pb.LogRules{Queues: rules.Queues, DeletedJobs: r.deletions.list(time.Now())}
+		rules = &pb.LogRules{Queues: rules.Queues, DeletedJobs: r.deletions.list(time.Now()), ResultRetentionMs: rules.ResultRetentionMs}
 		stillFull, nextPrune = r.pruneLocalLogs(ctx, rules), time.Now().Add(pruneInterval)
 		if r.external != nil && time.Now().After(nextExternalPrune) {
 			nextExternalPrune = time.Now().Add(rand.N(2 * externalPruneInterval))

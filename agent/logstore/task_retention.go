@@ -10,6 +10,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"llmos/agent/codecopy"
@@ -35,13 +36,21 @@ const (
 // TaskDirRetention deletes the directories of ended tasks, oldest first. It is safe for concurrent
 // use.
 type TaskDirRetention struct {
+	// Disk must be set before the first use. By default, the disk has unlimited space.
+	Disk Disk
+
 	site     taskenv.Site
 	log      *slog.Logger
-	maxTasks int // limit on the length of retained
+	maxTasks int // limit on the lengths of retained and held
+	changed  chan struct{}
+
+	reclaimable  atomic.Int64
+	missingBytes atomic.Int64
 
 	mu        sync.Mutex
 	retained  []string                 // task IDs, oldest first
-	held      []string                 // IDs of tasks whose working directories are retained
+	held      []*heldDir               // oldest first
+	deleted   []*pb.DeletedFiles       // the latest deletions of results
 	unstored  []string                 // the members of held with results that could not be stored
 	infoCache map[string]endedTaskInfo // by task ID; an ended task's info never changes
 }
@@ -60,7 +69,13 @@ func (t endedTaskInfo) diskBytes() int64 {
 
 // NewTaskDirRetention returns a TaskDirRetention for the task directories of s.
 func NewTaskDirRetention(s taskenv.Site, log *slog.Logger) *TaskDirRetention {
-	return &TaskDirRetention{site: s, log: log, maxTasks: maxEndedTasks, infoCache: map[string]endedTaskInfo{}}
+	unlimited := Disk{
+		Stat:        func() resourcepolicy.DiskStats { return resourcepolicy.DiskStats{} },
+		CacheBytes:  func() int64 { return 0 },
+		EvictCaches: func() {},
+	}
+	return &TaskDirRetention{Disk: unlimited, site: s, log: log, maxTasks: maxEndedTasks, changed: make(chan struct{}, 1),
+		infoCache: map[string]endedTaskInfo{}}
 }
 
 // LoadEndedTasks starts tracking the task directories that have no journal entry. It returns the
@@ -105,7 +120,7 @@ func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
 	for _, r := range found {
-		tdr.trackTask(r.id)
+		tdr.trackTask(r.id, tdr.readHeldDir(r.id))
 	}
 	tdr.enforceMaxTasks()
 	return orphans
@@ -130,9 +145,13 @@ func (tdr *TaskDirRetention) RetireTask(id, queue string) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		tdr.log.Warn("failed to delete the files of a finished task", "task", id, "error", err)
 	}
+	held := tdr.readHeldDir(id)
+	if held != nil {
+		tdr.measure(held)
+	}
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
-	tdr.trackTask(id)
+	tdr.trackTask(id, held)
 	tdr.enforceMaxTasks()
 }
 
@@ -159,24 +178,24 @@ func (tdr *TaskDirRetention) removeTaskDir(id string) {
 	}
 }
 
-// minWrittenFilesRetention is how long the files that a task wrote into its copy of uploaded code are
-// kept even if the disk is nearly full.
-const minWrittenFilesRetention = 24 * time.Hour
-
-// Prune deletes the directories of deleted jobs and the logs that exceed their queue's retention
-// limits. It then deletes the oldest logs until bytesToFree bytes are freed.
+// Prune deletes the directories of deleted jobs, and the files and logs whose retention has ended. To free
+// bytesToFree bytes, it then deletes caches, copies, the oldest logs and the oldest results, in that order.
 func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
 	tdr.removeDeletedJobs(newDeletedJobSet(rules))
-	// The size of a directory is unknown, so each pass releases only the oldest one.
-	if bytesToFree > 0 {
-		_ = slices.ContainsFunc(tdr.held, func(id string) bool { return exec.ReleaseScratchFiles(tdr.site.TaskDir(id)) })
-		_ = slices.ContainsFunc(tdr.held, func(id string) bool {
-			return exec.ReleaseWrittenFiles(tdr.site.TaskDir(id), time.Now().Add(-minWrittenFilesRetention))
-		})
+	tdr.expireHeld(rules)
+	if before := resourcepolicy.DiskBytesToFree(tdr.Disk.Stat()); before > 0 {
+		bytesToFree -= before - tdr.freeSpace(resourcepolicy.DiskBytesToFree, "", isCopy)
 	}
-	tdr.releaseExpiredHolds()
+	tdr.pruneLogs(rules, bytesToFree)
+	tdr.relieveDisk()
+	tdr.countReclaimable()
+}
+
+// pruneLogs deletes the logs that exceed their queue's retention limits, and then the oldest logs until
+// bytesToFree bytes are freed. tdr.mu must be held.
+func (tdr *TaskDirRetention) pruneLogs(rules *pb.LogRules, bytesToFree int64) {
 	held := map[string]int64{} // log bytes of the newer tasks, by queue
 	var remaining []string
 	for i, id := range slices.Backward(tdr.retained) {
@@ -202,13 +221,15 @@ func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 // removeDeletedJobs deletes the task directories of deleted jobs, including retained working
 // directories. tdr.mu must be held.
 func (tdr *TaskDirRetention) removeDeletedJobs(deleted deletedJobSet) {
-	for _, id := range slices.Concat(tdr.retained, tdr.held) {
-		if deleted.hasTask(id) {
-			tdr.removeTaskDir(id)
+	remove := func(id string) bool {
+		if !deleted.hasTask(id) {
+			return false
 		}
+		tdr.removeTaskDir(id)
+		return true
 	}
-	tdr.retained = slices.DeleteFunc(tdr.retained, deleted.hasTask)
-	tdr.held = slices.DeleteFunc(tdr.held, deleted.hasTask)
+	tdr.retained = slices.DeleteFunc(tdr.retained, remove)
+	tdr.held = slices.DeleteFunc(tdr.held, func(d *heldDir) bool { return remove(d.id) })
 	tdr.unstored = slices.DeleteFunc(tdr.unstored, deleted.hasTask)
 }
 
@@ -228,18 +249,19 @@ func (tdr *TaskDirRetention) loadTaskInfo(id string) endedTaskInfo {
 	return t
 }
 
-// trackTask starts tracking an ended task. A task with results that could not be stored elsewhere
-// is kept for its full retention period, regardless of task count and disk space. tdr.mu must be
-// held.
-func (tdr *TaskDirRetention) trackTask(id string) {
-	if exec.IsWorkdirRetained(tdr.site.TaskDir(id), time.Now()) {
-		tdr.held = append(tdr.held, id)
-		if exec.HasUnstoredFiles(tdr.site.TaskDir(id)) {
-			tdr.unstored = append(tdr.unstored, id)
-		}
+// trackTask starts tracking an ended task. held is the result of readHeldDir. tdr.mu must be held.
+func (tdr *TaskDirRetention) trackTask(id string, held *heldDir) {
+	if held == nil {
+		tdr.retained = append(tdr.retained, id)
 		return
 	}
-	tdr.retained = append(tdr.retained, id)
+	tdr.held = append(tdr.held, held)
+	if isExpendable(held) {
+		tdr.reclaimable.Add(held.bytes)
+	}
+	if exec.HasUnstoredFiles(tdr.site.TaskDir(id)) {
+		tdr.unstored = append(tdr.unstored, id)
+	}
 }
 
 // TasksWithUnstoredFiles returns the IDs of the retired tasks with results that only this node has.
@@ -252,20 +274,4 @@ func (tdr *TaskDirRetention) TasksWithUnstoredFiles() (ids []string) {
 		ids = append(ids, strings.TrimSuffix(id, exec.ReusedDirSuffix))
 	}
 	return ids
-}
-
-// releaseExpiredHolds deletes retained results that have expired. The tasks' logs then follow the
-// normal retention rules. tdr.mu must be held.
-func (tdr *TaskDirRetention) releaseExpiredHolds() {
-	tdr.held = slices.DeleteFunc(tdr.held, func(id string) bool {
-		if exec.IsWorkdirRetained(tdr.site.TaskDir(id), time.Now()) {
-			return false
-		}
-		if err := exec.PruneTaskDir(tdr.site.TaskDir(id)); err != nil {
-			tdr.log.Warn("failed to delete the files of a finished task", "task", id, "error", err)
-		}
-		tdr.retained = slices.Insert(tdr.retained, 0, id)
-		tdr.unstored = slices.DeleteFunc(tdr.unstored, func(other string) bool { return other == id })
-		return true
-	})
 }

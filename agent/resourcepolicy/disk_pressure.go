@@ -45,6 +45,22 @@ func DiskBytesToFree(d DiskStats) int64 {
 		shortfall(min(d.Files/minFreeDivisor*headroomFactor, maxHeadroomInodes), d.FreeFiles)*BlockBytes)
 }
 
+// lowMarkDivisor sets the free space below which a node deletes old results. The content store evicts its
+// caches at the same mark.
+const lowMarkDivisor = 10
+
+// DiskBytesBelowLowMark returns how many more bytes must be free for 10% of the disk to be free.
+func DiskBytesBelowLowMark(d DiskStats) int64 { return max(d.Bytes/lowMarkDivisor-d.FreeBytes, 0) }
+
+// DiskBytesToFit returns how many more bytes must be free so that tasks can write the given number of bytes
+// without filling the disk.
+func DiskBytesToFit(d DiskStats, bytes int64) int64 {
+	if d.Bytes <= 0 {
+		return 0
+	}
+	return max(bytes+min(d.Bytes/minFreeDivisor, requiredFreeBytesCap)-d.FreeBytes, 0)
+}
+
 // DiskPressure evaluates disk usage with hysteresis, so that a disk near the threshold does not
 // flap.
 type DiskPressure struct{ full bool }

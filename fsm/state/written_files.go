@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	pb "llmos/proto/llmos/v1"
@@ -38,6 +39,30 @@ func (s *State) WrittenFiles(job *pb.Job, rank int32) (versions []*pb.ArtifactVe
 func (s *State) IsVersionOfUnfinishedJob(v *pb.ArtifactVersion) bool {
 	job := s.Job(v.JobId)
 	return taskconventions.IsWrittenFilesArtifact(v.Artifact) && job != nil && !IsJobFinished(job.State)
+}
+
+// ResultDeletedEvent is the kind of the event that records the deletion of checkpoints or written files.
+const ResultDeletedEvent = "result.deleted"
+
+// WrittenFileVersions iterates over the versions of all artifacts with written files.
+func (s *State) WrittenFileVersions() iter.Seq[*pb.ArtifactVersion] {
+	return s.versions.recordsWithPrefix([]byte(taskconventions.WrittenFilesPrefix))
+}
+
+// WriterOfFiles returns the job whose tasks have stored v as their written files. It returns nil for any other
+// version, and for an archived job.
+func WriterOfFiles(r TaskReader, v *pb.ArtifactVersion) *pb.Job {
+	if !taskconventions.IsWrittenFilesArtifact(v.Artifact) {
+		return nil
+	}
+	if !v.Adopted {
+		return r.Job(v.JobId)
+	}
+	id, rank, _ := taskconventions.ParseWrittenFilesSource(v.Source)
+	if job := r.Job(id); job != nil && v.Artifact == WrittenFilesArtifact(job, rank) { // a restore can reuse an ID
+		return job
+	}
+	return nil
 }
 
 // WrittenFilesNameError returns the error for a user who writes to a reserved name.

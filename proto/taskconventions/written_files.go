@@ -17,7 +17,7 @@ const (
 	WrittenFilesLayout = ".llmos-layout.json"
 	// WrittenPackagesDir is the directory, among stored written files, with the changes to the environment.
 	WrittenPackagesDir = ".llmos-packages"
-	// WrittenFilesRetention is how long written files are kept after their job has finished.
+	// WrittenFilesRetention is the minimum time for which the count limits spare stored written files.
 	WrittenFilesRetention = 7 * 24 * time.Hour
 
 	// NotebookPort is the name of the task port on which Jupyter listens.

@@ -30,6 +30,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	}
 	x := &pb.Explanation{JobId: job.Id, State: job.State, Events: st.JobEvents(job.Id)}
 	x.Warnings = queueSecretWarnings(ctx, s.b.LocalState(), job)
+	x.Warnings = append(x.Warnings, resultDeletions(st, job)...)
 	steps := st.SavedSteps(job.Id)
 	x.CheckpointWarnings = jobreport.CheckpointWarnings(st, job, steps)
 	x.CheckpointProtection = st.CheckpointProtection(job, steps)

@@ -72,8 +72,9 @@ func (c *fileCollector) addPart(ctx context.Context, part *pb.Checkpoint) error 
 }
 
 // wroteOnlySaves reports whether a task is known to have no written files besides its saves. A task
-// succeeds only after it has stored such files, and their version stays for the retention period.
+// succeeds only after it has stored such files, and no limit deletes a recent version.
 func (c *fileCollector) wroteOnlySaves(task *pb.Task) bool {
 	isRecent := c.b.Now().Sub(time.UnixMilli(task.EndedMs)) < taskconventions.WrittenFilesRetention
-	return task.State == pb.TaskState_TASK_STATE_SUCCEEDED && isRecent && !c.hasUnstoredFiles(task) && c.storedVersion(task.Epoch) == nil
+	wouldBeStored := isRecent || c.job.WrittenRanks <= c.rank
+	return task.State == pb.TaskState_TASK_STATE_SUCCEEDED && wouldBeStored && !c.hasUnstoredFiles(task) && c.storedVersion(task.Epoch) == nil
 }

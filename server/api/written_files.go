@@ -85,6 +85,10 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 	if failure != nil && c.resp.Artifact == nil {
 		return nil, failure
 	}
+	if deletions := resultDeletions(st, job); len(deletions) > 0 && c.resp.Artifact == nil {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no files to download: %s", job.Id, deletions[len(deletions)-1]).
+			Hint("to keep a file permanently, list it in the job's outputs")
+	}
 	return c.resp, nil
 }
 
@@ -292,6 +296,16 @@ func (c *fileCollector) add(name string, version uint64) {
 		c.resp.Earlier = append(c.resp.Earlier, c.resp.Artifact)
 	}
 	c.resp.Artifact = &pb.ArtifactRef{Name: name, Version: version}
+}
+
+// resultDeletions describes the deletions of a job's checkpoints and written files, oldest first.
+func resultDeletions(st *state.State, job *pb.Job) (messages []string) {
+	for _, e := range st.JobEvents(job.Id) {
+		if e.Kind == state.ResultDeletedEvent {
+			messages = append(messages, e.Message)
+		}
+	}
+	return messages
 }
 
 // writtenFilesNotices describes the written files that a later attempt or job does not get. st

@@ -17,6 +17,7 @@ type housekeepingLoop struct {
 	proposalSlot
 	collectAt     time.Duration
 	lastCollectAt time.Duration // time of the last Collect proposal
+	lowDiskAt     time.Duration // earliest time of the next deletion for disk space
 	verifiedAt    time.Duration
 	verifiedIndex uint64 // log index of the last hash sent for verification
 	finishedJobs  int    // number of finished jobs at the last scan
@@ -39,7 +40,8 @@ const maxRecordsPerCollect = 2048
 
 func newHousekeepingLoop(c *Controller) *housekeepingLoop {
 	index := c.st.Index()
-	return &housekeepingLoop{verifiedAt: c.now, verifiedIndex: index, quietIndex: index, collectAt: c.now + c.cfg.CollectInterval}
+	return &housekeepingLoop{verifiedAt: c.now, verifiedIndex: index, quietIndex: index, collectAt: c.now + c.cfg.CollectInterval,
+		lowDiskAt: c.now + lowDiskInterval} // the previous leader may just have deleted results
 }
 
 func (l *housekeepingLoop) run(c *Controller) {
@@ -67,10 +69,15 @@ func (l *housekeepingLoop) run(c *Controller) {
 		l.finishedJobs, l.moreToCollect = finished, old > maxRecordsPerCollect
 		overdue := index > l.quietIndex && c.now-l.lastCollectAt >= c.cfg.VerifyInterval
 		versions := c.findExpiredVersions()
-		if old > 0 || len(versions) > 0 || verify || overdue {
+		lowDisk := l.takeLowDiskJobs(c)
+		if old > 0 || len(versions) > 0 || len(lowDisk) > 0 || verify || overdue {
 			l.lastCollectAt = c.now
+			for _, job := range lowDisk {
+				named = append(named, job.JobId)
+			}
 			collect := c.buildCollectCommand(before, named)
 			collect.ExpiredVersions = versions
+			collect.LowDiskJobs = lowDisk
 			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: collect}})
 		}
 		commands = append(commands, c.removeExpiredNodes()...)
@@ -78,6 +85,15 @@ func (l *housekeepingLoop) run(c *Controller) {
 	if len(commands) > 0 {
 		c.propose(l, commands)
 	}
+}
+
+// takeLowDiskJobs calls findLowDiskJobs at most once in each lowDiskInterval.
+func (l *housekeepingLoop) takeLowDiskJobs(c *Controller) []*pb.LowDiskJob {
+	if c.now < l.lowDiskAt {
+		return nil
+	}
+	l.lowDiskAt = c.now + lowDiskInterval
+	return c.findLowDiskJobs()
 }
 
 func (l *housekeepingLoop) nextWakeup(c *Controller) time.Duration {
@@ -104,7 +120,7 @@ func (c *Controller) waitsForEvaluations(j *pb.Job) bool {
 // findExpiredJobs applies the age and count limits to finished jobs. It returns the finish-time
 // cutoff for deletion, the total number of jobs to delete, and the jobs to delete regardless of the
 // cutoff. Array tasks have a separate count limit, so that one user's large array does not displace
-// other users' job history. Jobs with checkpoints have their own limits; see findCheckpointedJobs.
+// other users' job history. Jobs with results have their own limits; see findJobsWithResults.
 //
 // Expired idempotency keys and tokens are not searched for here. They are deleted by every Collect,
 // which runs at least once per VerifyInterval on an active log.
@@ -115,19 +131,19 @@ func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string)
 	finished := slices.Collect(c.st.FinishedJobs())
 	var retained map[string]bool
 	if apart {
-		retained = c.findCheckpointedJobs(finished)
+		retained = c.findJobsWithResults(finished)
 	}
 	var expired []*pb.Job // newest first
 	oldestRetainedMS := int64(math.MaxInt64)
 	for _, j := range slices.Backward(finished) {
 		n := jobRecordCount(j)
-		keep, hasCheckpoints := retained[j.Id]
-		overLimit := hasCheckpoints
+		keep, hasResults := retained[j.Id]
+		overLimit := hasResults
 		switch {
 		case keep || c.waitsForEvaluations(j):
 			oldestRetainedMS = j.FinishedMs
 			continue
-		case hasCheckpoints:
+		case hasResults:
 		case apart && n > 1: // the newest array is kept regardless of its size
 			arrayCapacity -= n
 			overLimit, newest = arrayCapacity < 0 && !newest, false
@@ -158,8 +174,9 @@ const maxExpiredVersionsPerCollect = 128
 // findExpiredVersions returns the temporary artifact versions that can be deleted.
 func (c *Controller) findExpiredVersions() (refs []*pb.ArtifactRef) {
 	now := c.wallClockMS()
+	lasting := c.lastingWrittenVersions(maxOldWrittenVersions)
 	for v := range c.st.ArtifactVersions("") {
-		isExpired := state.IsVersionExpired(v, now) || c.hasLeftVolumeHistory(v, now)
+		isExpired := state.IsVersionExpired(v, now) && !lasting[v] || c.hasLeftVolumeHistory(v, now)
 		if !isExpired || v.Pin != nil || c.st.IsVersionInUse(v) || c.st.IsVersionOfUnfinishedJob(v) ||
 			state.IsFromBestRun(c.st, v) ||
 			slices.ContainsFunc(c.st.Artifact(v.Artifact).GetTags(), func(t *pb.ArtifactTag) bool { return t.Version == v.Version }) {

@@ -113,6 +113,7 @@ func (c *Controller) broadcastLogRules() {
 	}
 	old := k.rules
 	k.rulesState, k.rules = c.st, &pb.LogRules{Queues: map[string]*pb.LogBounds{}}
+	k.rules.ResultRetentionMs = c.st.SchedulerConfig().GetCheckpointRetentionMs()
 	for q := range c.st.Queues() {
 		if q.Logs != nil {
 			k.rules.Queues[q.Name] = q.Logs
@@ -135,7 +136,7 @@ func (k *logReplicationLoop) rulesWith(deleted []*pb.DeletedJob) *pb.LogRules {
 	if k.rules == nil || len(deleted) == 0 {
 		return k.rules
 	}
-	return &pb.LogRules{Queues: k.rules.Queues, DeletedJobs: deleted}
+	return &pb.LogRules{Queues: k.rules.Queues, DeletedJobs: deleted, ResultRetentionMs: k.rules.ResultRetentionMs}
 }
 
 // logReplicaAddrs returns the IDs and addresses of the nodes that replicate a task's log.

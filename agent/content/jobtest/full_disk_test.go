@@ -41,7 +41,9 @@ func TestSmallResultThatCannotBeStoredIsNotScratch(t *testing.T) {
 	c.perform(0, jobhistory.Op{Kind: jobhistory.Write, Path: "result.txt", Label: "result"})
 	c.Exit(0)
 	dir := c.tasks[0].manager.Site().TaskDir(c.tasks[0].assignment.Task.Id)
-	exec.ReleaseScratchFiles(dir)
+	if exec.MinWorkdirRetention(dir) == 0 {
+		t.Error("MinWorkdirRetention() = 0, want a time in which a full disk spares the result")
+	}
 	if _, err := os.Stat(filepath.Join(exec.HomeDir(dir), "result.txt")); err != nil {
 		t.Errorf("a full disk has cost the result: %v", err)
 	}

@@ -3,7 +3,6 @@ package save
 import (
 	"fmt"
 	"path/filepath"
-	"time"
 
 	"llmos/agent/content"
 	"llmos/agent/exec"
@@ -24,7 +23,7 @@ func retainUnstoredPath(manager *content.Manager, taskID, path string) string {
 	if err := exec.RetainWorkdir(dir); err != nil {
 		return fmt.Sprintf("the data will be deleted from node %s with the task, because the working directory cannot be retained: %v", site.NodeName, err)
 	}
-	return fmt.Sprintf("the data remains on node %s for %d days, in %s", site.NodeName, exec.WorkdirRetention/(24*time.Hour), path)
+	return fmt.Sprintf("the data remains on node %s, in %s", site.NodeName, path)
 }
 
 // retainUnstoredCheckpoint is like retainUnstoredPath for a saver path.

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/codecopy"
@@ -42,7 +41,8 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	dir := res.manager.Site().TaskDir(a.GetTask().GetId())
 	isBuild := slices.ContainsFunc(a.GetOutputs(), func(o *pb.OutputSpec) bool { return o.GetPath() == taskconventions.EnvironmentDir })
 	switch {
-	case isBuild:
+	case isBuild: // the build's outputs are its only results
+		res.markCopy(a)
 		return ""
 	case taskdir.IsInteractive(a):
 		if !codecopy.IsInteractive(dir) { // a partial restore must not replace the stored files
@@ -72,14 +72,12 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	}
 	lossNotice = joinNotices(lossNotice, packageNotice)
 	omitted, err := res.storeWithinLimits(ctx, a, excluded, packages, saving)
-	// Leftover files would keep the next job with such a request off the node.
-	if omitted.Bytes > maxBatchBytes && a.GetRole().GetResources().GetDiskBytes() > 0 && !end.OutputMissing && !codecopy.IsTracked(dir) {
-		notice = fmt.Sprintf("%s of written files were deleted with the job's requested disk space; to keep such files, declare an output", humanize.Bytes(omitted.Bytes))
-		return joinNotices(lossNotice, notice)
-	}
 	hasOnlyShards := saves.isPending() && end.State != exec.Succeeded && omitted.Files == 0
 	isScratch := !end.OutputMissing && (omitted.Bytes > maxBatchBytes || hasOnlyShards && err == nil)
 	res.markStored(a, saves, outputs, isScratch)
+	if err == nil && omitted.Files+omitted.Unreadable == 0 && !saves.isPending() && len(storedPartPaths(a, end)) == 0 {
+		res.markCopy(a)
+	}
 	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
 		if err := exec.MarkUnstoredFiles(dir); err != nil {
 			res.manager.Log().Warn("failed to record that a task has unstored files", "task", a.GetTask().GetId(), "error", err)
@@ -155,6 +153,13 @@ func (res *Results) markStored(a *pb.Assignment, saves savedPaths, outputs []str
 	}
 }
 
+// markCopy lets the working directory of a task expire, because the cluster has all of its results.
+func (res *Results) markCopy(a *pb.Assignment) {
+	if err := exec.MarkFilesStored(res.manager.Site().TaskDir(a.GetTask().GetId())); err != nil {
+		res.manager.Log().Warn("failed to record that the files of a task are stored", "task", a.GetTask().GetId(), "error", err)
+	}
+}
+
 // isInterruptedSave reports whether a task was stopped, and all omitted files are in its checkpoint
 // directory. Such files are the rest of an unfinished save, for which no pool should keep a host.
 func (res *Results) isInterruptedSave(a *pb.Assignment, end exec.Exit, omitted codecopy.Omitted) bool {
@@ -183,8 +188,8 @@ func (res *Results) describeOmittedFiles(a *pb.Assignment, omitted codecopy.Omit
 		what = fmt.Sprintf("%s (%s) %s", humanize.Plural(omitted.Files, "written file"), humanize.Bytes(omitted.Bytes), humanize.IsOrAre(omitted.Files))
 		why = fmt.Sprintf("llmos moves at most %s in %d files", humanize.Bytes(bytes), files)
 	}
-	return fmt.Sprintf("%s only on node %s, for up to %d days, because %s; to keep such files, declare an output, or run: llmos pull --rank %d %s",
-		what, res.manager.Site().NodeName, exec.WorkdirRetention/(24*time.Hour), why, a.GetTask().GetRank(), a.GetTask().GetJobId())
+	return fmt.Sprintf("%s only on node %s, because %s; to keep such files, declare an output, or run: llmos pull --rank %d %s",
+		what, res.manager.Site().NodeName, why, a.GetTask().GetRank(), a.GetTask().GetJobId())
 }
 
 func writtenFileLimits(a *pb.Assignment) (files int, bytes int64) {
@@ -276,11 +281,11 @@ func (res *Results) addWrittenFiles(
 func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecopy.Written, error) {
 	site := res.manager.Site()
 	dir, found := site.FindTaskDir(req.GetTaskId())
-	exit, _ := exec.ReadExit(dir) // an unreadable record is treated like a missing one
-	if !found || exit != nil && time.Since(time.UnixMilli(exit.EndedMS)) > exec.WorkdirRetention {
+	if !found {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s no longer has the files of task %s", site.NodeName, req.GetTaskId()).
 			Hint("to keep a file permanently, list it in the job's outputs")
 	}
+	exit, _ := exec.ReadExit(dir) // an unreadable record is treated like a missing one
 	if exit != nil && !req.GetLive() {
 		if err := (ondemand.Mount{TaskDir: dir}).Remove(); err != nil {
 			return nil, err
@@ -288,7 +293,7 @@ func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecop
 		if err := codecopy.KeepWrittenFiles(dir); err != nil {
 			return nil, err
 		}
-		if !exec.IsWorkdirRetained(dir, time.Now()) {
+		if !exec.IsWorkdirRetained(dir) {
 			return nil, nil
 		}
 	}

@@ -104,13 +104,16 @@ func TestMissingOutputKeepsTheFilesAndIsNotRetried(t *testing.T) {
 	l.runProgram("", "cat", "saved/.model").checkOutput(0, "weights")
 }
 
-func TestRequestedDiskSpaceIsFreedButSmallFilesAreKept(t *testing.T) {
+func TestResultsStayUntilRetentionEndsThem(t *testing.T) {
 	l := startLaptop(t, 1)
-	l.writeProjectFiles("job.yaml", "{command: echo result >small; truncate -s 300M scratch, resources: {disk: 1Mi}}")
-	l.runCLI("run", "--wait", "job.yaml").checkOutput(0, "300 MiB of written files were deleted")
-	l.runCLI("why", "job").checkOutput(0, "300 MiB of written files were deleted with the job's requested disk space")
-	l.runCLI("pull", "job", "saved").checkOutput(5, "that were only on its node are missing", "saved lacks some files that job-1 wrote")
-	l.runProgram("", "ls", "saved").checkOutput(0, "small", "!scratch")
+	l.writeProjectFiles("job.yaml", "{command: echo result >small; truncate -s 300M model, resources: {disk: 1Mi}}")
+	l.runCLI("run", "--wait", "job.yaml").checkOutput(0, "1 written file (300 MiB) is only on node")
+	l.runCLI("pull", "job", "saved").checkOutput(0)
+	l.runProgram("", "ls", "saved").checkOutput(0, "small", "model")
+
+	l.runCLI("config", "set", "scheduler.checkpoint_retention=1ms").checkOutput(0)
+	l.WaitForOutput("llmos deleted the stored written files, because scheduler.checkpoint_retention ended", "why", "job")
+	l.runCLI("pull", "job", "late").checkOutput(3, "job job-1 has no files to download", "scheduler.checkpoint_retention ended")
 }
 
 func TestUnstoredFilesInCheckpointDirAreWrittenFiles(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"llmos/agent/reconcile"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -94,11 +95,34 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	}
 	c.volumes.checkEntry(before, commands, results)
 	c.sites.checkEntry(before)
+	p.checkResultsDoNotExpire(before, commands)
 	c.checkBill(before)
 	c.checkPersonalKeys()
 	p.moves.checkEntry(before, commands)
 	p.updates.checkEntry(c, before, commands)
 	p.hooks.checkEntry(before)
+}
+
+// checkResultsDoNotExpire rejects a garbage collection that deletes checkpoints or written files without a
+// retention setting. The simulated cluster has no low disk, and reaches no limit.
+func (p *promises) checkResultsDoNotExpire(before *state.State, commands []*pb.Command) {
+	if before.SchedulerConfig().GetCheckpointRetentionMs() > 0 {
+		return
+	}
+	isOtherCommand := func(c *pb.Command) bool { return c.GetCollect() == nil && c.GetVerifyHash() == nil }
+	if slices.ContainsFunc(commands, isOtherCommand) || !before.Supports(stateversion.LastingResults) {
+		return
+	}
+	for id := range before.CheckpointedJobs() {
+		if p.c.State().Job(id) == nil {
+			p.c.Failf("the checkpoints of job %s have expired", id)
+		}
+	}
+	for v := range before.WrittenFileVersions() {
+		if job := state.WriterOfFiles(before, v); job != nil && p.c.State().Job(job.Id) == nil {
+			p.c.Failf("job %s was archived although it has written files", job.Id)
+		}
+	}
 }
 
 // checkEviction rejects a preemption within a run. An evaluation may return capacity that it has borrowed,

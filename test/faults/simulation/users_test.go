@@ -67,7 +67,7 @@ func newUsers(c *cluster) *users {
 	}
 	must(`set_scheduler_config {changes_multi_team: true,
 		config {multi_team_off: true, checkpoint_retention_ms: %d, health_drain_percent: %d, order: %q, backfill: %q}}`,
-		Pick(c.World, time.Minute, time.Hour).Milliseconds(), c.promises.hooks.drainPercent,
+		Pick(c.World, time.Minute, time.Hour, 0).Milliseconds(), c.promises.hooks.drainPercent,
 		Pick(c.World, "fair", "fair", "fifo", "las"), backfill)
 	must(`change_secrets {set {queue: "team", name: "token", version: 1, sealed: "x"}}`)
 	for _, name := range []string{"ada", "bob", "guest"} {

@@ -30,8 +30,8 @@ For a sweep or job array, each started job gets its own subdirectory. The file r
 parameters and metrics of the jobs. If the jobs ran in a shared directory, their files are already in
 that directory, and the command writes only runs.csv.
 
-llmos keeps the files for 7 days. Files above a size limit stay only on their node, and "llmos why"
-reports them. The command fails if the download lacks files that the job is known to have written.
+llmos keeps the files until a node needs the space. Files above a size limit stay only on their node,
+and "llmos why" reports them. The command fails if the download lacks files that the job has written.
 To keep a result permanently, declare it as an output of the job, and download it with
 "llmos data pull".`,
 		Example: "  llmos pull train\n  llmos pull sweep\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
