@@ -3,7 +3,9 @@ package agent
 import (
 	"encoding/json"
 	"log/slog"
+	"net"
 	"path/filepath"
+	"slices"
 
 	"llmos/agent/probe"
 	"llmos/agent/reconcile"
@@ -31,7 +33,11 @@ type storedProbeStatus struct {
 // newTaskProbeScheduler returns a probe scheduler that saves status changes and posts them to the
 // supervisor. host is the node's advertised host.
 func newTaskProbeScheduler(s taskenv.Site, host string, post func(event) bool, log *slog.Logger) *probeScheduler {
-	return newProbeScheduler(probeHosts(host, s.Host, resolveLocalIPs), func(id string, prev, status probe.Status) {
+	hosts := probeHosts(host, s.Host, resolveLocalIPs)
+	if !net.ParseIP(s.Host).IsLoopback() && !slices.Contains(hosts, loopbackAddr) {
+		hosts = append(hosts, loopbackAddr) // a replica's guard also tries this address
+	}
+	return newProbeScheduler(hosts, func(id string, prev, status probe.Status) {
 		// Save the change before reporting it.
 		if prev.Started != status.Started || prev.Ready != status.Ready {
 			if err := saveProbeStatus(s.TaskDir(id), status); err != nil {

@@ -263,7 +263,7 @@ func TestOldFinishedServiceReplicasArePruned(t *testing.T) {
 	k.runLine("submit chat replicas=1/1 ports=http retries=0")
 	for n := range 3 * state.RetainedFinishedReplicas {
 		k.runLine("replicas chat-1 1 start=1")
-		k.runLine(fmt.Sprintf("plan chat-1_%d 1 n-a//20000", n))
+		k.runLine(fmt.Sprintf("plan chat-1_%d 1 n-a//20000+20001", n))
 		if got := k.runLine(fmt.Sprintf("report n-a FAILED chat-1_%d.e1.r0 exit=1", n)); got != "ok\n" {
 			t.Fatalf("reporting replica %d as failed returned %q, want ok", n, got)
 		}

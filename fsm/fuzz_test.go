@@ -29,7 +29,9 @@ func initialFuzzState(t testing.TB) *state.State {
 		"plan claim wait-1 PREEMPT n-a/g1 until=9000", "reserve v1 USE start=9000 end=99000 on=n-a", "drain n-b reason=repair", "policy order=las avoid=100",
 		"save n-a run-1.e1.r0 5", "save n-b run-1.e1.r1 5", "submit heir resume=run-1",
 		"publish n-a data:v1 x user=ann", "publish n-b data y user=ann", "submit eat in=data:v1 out=cake", "plan eat-1 1 n-c",
-		"submit chat replicas=2/3 ports=http", "replicas chat-1 1 start=3", "plan chat-1_0 1 n-c//20008 ; chat-1_1 1 n-c//20009", "report n-c RUNNING chat-1_0.e1.r0 answers=1",
+		"submit chat replicas=2/3 ports=http", "replicas chat-1 1 start=3",
+		"plan chat-1_0 1 n-c//20008+20006 ; chat-1_1 1 n-c//20009+20007",
+		"report n-c RUNNING chat-1_0.e1.r0 answers=1",
 		"submit chat replicas=2/3 ports=http cpu=1 canary=1 update=1", "replicas chat-1 2 start=1 retire=1", "key k1 secret=x name=a queue=q", "charge q ann prompt=3",
 	} {
 		k.runLine(line)

@@ -75,7 +75,7 @@ func (a *applier) passInputsToServices(owner *pb.Job) *pb.Fault {
 		}
 		for _, replica := range a.txn.Replicas(service.Id) {
 			replica = state.CopyJob(replica)
-			replica.Spec = service.Spec
+			replica.Spec = a.replicaSpec(service, service.Spec)
 			if f := a.txn.PutJob(replica); f != nil {
 				return f
 			}

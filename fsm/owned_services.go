@@ -53,6 +53,7 @@ func (a *applier) createOwnedService(owner *pb.Job, inner *pb.JobSpec) *pb.Fault
 		return f
 	}
 	request := submitRequest{by: jobActor(owner), origin: admission.OwnedService, serviceOwner: &pb.ServiceOwner{JobId: owner.Id, Name: inner.Name, Slots: make([]string, spec.Service.ReplicasMin)}}
+	request.serviceOwner.Guarded = a.txn.Supports(stateversion.GuardedReplicas)
 	var f *pb.Fault
 	if !a.txn.Supports(stateversion.InnerJobs) {
 		spec, f = a.resolveInputs(spec, request.by)

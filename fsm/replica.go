@@ -6,7 +6,9 @@ import (
 
 	"llmos/fsm/admission"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 )
 
 // applyProbeResult copies the readiness probe result from a report to a running task, and reports
@@ -139,10 +141,22 @@ func (a *applier) lookupReplicas(service *pb.Job, field string, ids []string) ([
 	return out, nil
 }
 
+// replicaSpec returns the spec for a replica of one revision of a service.
+func (a *applier) replicaSpec(service *pb.Job, revision *pb.JobSpec) *pb.JobSpec {
+	owner := service.Serving.GetOwner()
+	if !a.txn.Supports(stateversion.GuardedReplicas) || owner != nil && !owner.Guarded {
+		return revision
+	}
+	return subjobs.WithGuard(revision)
+}
+
 // startReplicas creates up to n replicas, stopping at the queue or cluster job limit. It returns
 // the limit error only if no replica could be created. service must be a mutable copy, because its
 // child counts are updated.
 func (a *applier) startReplicas(service *pb.Job, spec *pb.JobSpec, revision uint64, n int32) *pb.Fault {
+	if n > 0 { // otherwise spec can be nil
+		spec = a.replicaSpec(service, spec)
+	}
 	for started := range n {
 		ticket, f := a.admit(admission.For(admission.Replica, service, spec))
 		if f != nil && started > 0 {

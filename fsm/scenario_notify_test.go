@@ -132,7 +132,7 @@ func TestSubscriptionOfJobCoversWarningsOfInnerJobs(t *testing.T) {
 	s.must(textCommand(`remark {task_id: "train-eval-1.e1.r0", kind: "task.stalled"}`))
 	const replica = "train-rollout-1_0"
 	for epoch := uint64(1); epoch <= crashLoopRounds; epoch++ {
-		s.must(textCommand(`apply_plan {gangs {job_id: %q, epoch: %d, tasks {node_id: "n-a", ports: 20000}}}`, replica, epoch))
+		s.must(textCommand(`apply_plan {gangs {job_id: %q, epoch: %d, tasks {node_id: "n-a", ports: [20000, 20001]}}}`, replica, epoch))
 		s.must(textCommand(`report_tasks {node_id: "n-a", reports {task_id: %q, epoch: %d, state: TASK_STATE_FAILED}}`, state.TaskID(replica, epoch, 0), epoch))
 	}
 	var got []string

@@ -65,6 +65,11 @@ func (s *Server) startGateway() {
 	})
 }
 
+// Routes returns the gateways' routes for st.
+func (s *Server) Routes(st *state.State) *pb.ServiceRoutes {
+	return routes.FromState(st, s.deriveAttemptKey)
+}
+
 func (s *Server) syncGatewayRoutes(ctx context.Context) {
 	select {
 	case <-s.ready:
@@ -76,7 +81,7 @@ func (s *Server) syncGatewayRoutes(ctx context.Context) {
 	for {
 		changed := s.fsm.StateChanged()
 		if st := s.fsm.State(); known == nil || !known.SameRoutes(st) {
-			s.gateway.SetRoutes(routes.FromState(st))
+			s.gateway.SetRoutes(s.Routes(st))
 			known = st
 		}
 		select {

@@ -76,6 +76,9 @@ func (s *shim) executeContainer() Exit {
 	if s.leaveQueueTable, err = markContainer(id); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task could not be separated from the isolated queues on node %s: %v", s.spec.NodeName, err))
 	}
+	if startErr := s.protectPorts(containerV2Cgroup(id)); startErr != nil {
+		return s.startFailureExit(startErr)
+	}
 	s.container.Store(k)
 	left := make(chan struct{})
 	close(left) // the shim forks no process, so exec need not wait for the fork thread to leave the cgroup

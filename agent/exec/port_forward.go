@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
 	"llmos/proto/gatewaytls"
+	"llmos/proto/replicaguard"
 	"llmos/proto/util/ctxtime"
 )
 
@@ -22,6 +24,23 @@ const forwardTargetsFile = "forwards.json"
 // forwardCAsFile maps each port that leads to gateways to their PEM CA certificates.
 const forwardCAsFile = "forward-cas.json"
 
+// forwardGuardsFile holds the ForwardGuards. The shims of state version 10 do not read the file.
+const forwardGuardsFile = "forward-guards.json"
+
+// ForwardGuards describes the forwarded ports that lead to the guards of replicas.
+type ForwardGuards struct {
+	ByPort map[int]GuardedTarget `json:"ports"`
+	// The hosts that may use these ports in addition to this host, by name or address.
+	ClientHosts []string `json:"clients"`
+}
+
+// GuardedTarget is a replica's address, with the address and the key of the replica's guard.
+type GuardedTarget struct {
+	Addr      string `json:"addr"`
+	GuardAddr string `json:"guard"`
+	Key       []byte `json:"key"`
+}
+
 const (
 	maxForwardedConns  = 10_000           // for each port
 	forwardDialTimeout = 2 * time.Second  // for each target
@@ -32,7 +51,10 @@ const (
 // SetForwardTargets sets the addresses to which the task in dir forwards new connections, by port. A
 // connection goes to the first target that accepts it. The ports in gatewayCAs lead to gateways, and
 // their connections use TLS.
-func SetForwardTargets(dir string, targets map[int][]string, gatewayCAs map[int]string) error {
+func SetForwardTargets(dir string, targets map[int][]string, gatewayCAs map[int]string, guards ForwardGuards) error {
+	if err := writeJSON(dir, forwardGuardsFile, guards, syncNone); err != nil {
+		return err
+	}
 	if err := writeJSON(dir, forwardCAsFile, gatewayCAs, syncNone); err != nil {
 		return err
 	}
@@ -49,12 +71,13 @@ func (s *shim) startForwarding() (stop func(), err error) {
 			return nil, fmt.Errorf("cannot listen for connections to the job's services: %w", err)
 		}
 		context.AfterFunc(ctx, func() { _ = l.Close() })
-		go forwardPort(ctx, l, s.dir, port)
+		go proxyConns(ctx, l, func(client net.Conn) { forwardConn(ctx, client, s.dir, port) })
 	}
 	return stop, nil
 }
 
-func forwardPort(ctx context.Context, l net.Listener, dir string, port int) {
+// proxyConns calls proxy for each connection of l, and then closes the connection.
+func proxyConns(ctx context.Context, l net.Listener, proxy func(client net.Conn)) {
 	slots := make(chan struct{}, maxForwardedConns)
 	for ctx.Err() == nil {
 		slots <- struct{}{}
@@ -67,12 +90,16 @@ func forwardPort(ctx context.Context, l net.Listener, dir string, port int) {
 		go func() {
 			defer func() { <-slots }()
 			defer client.Close()
-			if target := dialForwardTarget(ctx, client, dir, port); target != nil {
-				defer target.Close()
-				defer context.AfterFunc(ctx, func() { _, _ = client.Close(), target.Close() })()
-				splice(client, target)
-			}
+			proxy(client)
 		}()
+	}
+}
+
+func forwardConn(ctx context.Context, client net.Conn, dir string, port int) {
+	if target := dialForwardTarget(ctx, client, dir, port); target != nil {
+		defer target.Close()
+		defer context.AfterFunc(ctx, func() { _, _ = client.Close(), target.Close() })()
+		splice(client, target, io.Copy)
 	}
 }
 
@@ -86,6 +113,16 @@ func dialForwardTarget(ctx context.Context, client net.Conn, dir string, port in
 		var gatewayCAs map[int]string
 		if _, err := readJSON(dir, forwardCAsFile, &gatewayCAs); err != nil {
 			targets = nil // never fall back to an unencrypted connection
+		}
+		var guards ForwardGuards
+		_, _ = readJSON(dir, forwardGuardsFile, &guards) // without the key, a replica is unreachable
+		if to, isGuarded := guards.ByPort[port]; isGuarded {
+			if !isLocalClient(client) && !isAmongHosts(ctx, remoteIP(client), guards.ClientHosts) {
+				return nil
+			}
+			if target, err := replicaguard.Dial(ctx, &net.Dialer{Timeout: forwardDialTimeout}, to.GuardAddr, to.Key, to.Addr); err == nil {
+				return target
+			}
 		}
 		for _, addr := range targets[port] {
 			target, err := dialTarget(ctx, addr, gatewayCAs[port])
@@ -127,11 +164,19 @@ func isLocalClient(c net.Conn) bool {
 	return remoteIP(c).IsLoopback() || remoteIP(c).Equal(c.LocalAddr().(*net.TCPAddr).IP)
 }
 
+// isAmongHosts reports whether ip is an address of one of the hosts.
+func isAmongHosts(ctx context.Context, ip net.IP, hosts []string) bool {
+	return slices.Contains(hosts, ip.String()) || slices.ContainsFunc(hosts, func(host string) bool {
+		ips, _ := net.DefaultResolver.LookupIP(ctx, "ip", host) // an unknown host has no addresses
+		return slices.ContainsFunc(ips, ip.Equal)
+	})
+}
+
 // splice copies data in both directions until both have ended. A failure resets both connections, so
 // that a truncated response does not appear complete.
-func splice(a, b net.Conn) {
+func splice(a, b net.Conn, copyAll func(io.Writer, io.Reader) (int64, error)) {
 	copyData := func(to, from net.Conn) {
-		if _, err := io.Copy(to, from); err == nil {
+		if _, err := copyAll(to, from); err == nil {
 			_ = to.(interface{ CloseWrite() error }).CloseWrite()
 			return
 		}

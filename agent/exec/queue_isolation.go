@@ -56,11 +56,20 @@ func markRunningContainers(tasksDir string) error {
 // markContainer makes the queue filters treat a container as a task. It does nothing if the
 // container has no cgroup v2 of its own.
 func markContainer(id TaskIdentity) (unmark func(), err error) {
+	name := containerV2Cgroup(id)
+	if name == "" {
+		return nil, nil
+	}
+	return cgroup.DetectHierarchies().MarkAsTask(name)
+}
+
+// containerV2Cgroup returns the name of a container's own v2 cgroup, or "" if the container has none.
+func containerV2Cgroup(id TaskIdentity) string {
 	groups, _ := os.ReadFile("/proc/" + strconv.Itoa(id.PID) + "/cgroup")
 	for line := range strings.Lines(string(groups)) {
 		if name, ok := strings.CutPrefix(strings.TrimSpace(line), "0::"); ok && strings.Contains(name, id.Container) {
-			return cgroup.DetectHierarchies().MarkAsTask(name)
+			return name
 		}
 	}
-	return nil, nil
+	return ""
 }

@@ -235,6 +235,13 @@ func (s *shim) executeTask() Exit {
 		}
 		defer stopForwarding()
 	}
+	if s.spec.Guard.Addr != "" {
+		stopGuard, err := s.startGuard()
+		if err != nil {
+			return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err))
+		}
+		defer stopGuard()
+	}
 	s.setVolumeAllowances()
 	if s.spec.Image != "" && s.spec.ApptainerPath == "" {
 		return s.executeContainer()
@@ -329,6 +336,9 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 		return o, newStartError(ExitCannotStart, "cannot restrict the task's network access on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
 	}
 	if startErr := s.isolateQueue(); startErr != nil {
+		return o, startErr
+	}
+	if startErr := s.protectPorts(s.spec.Cgroup); startErr != nil {
 		return o, startErr
 	}
 	if len(s.spec.GPUVariables) > 0 {

@@ -188,6 +188,7 @@ type Spec struct {
 	ForwardHost    string `json:"forward_host,omitempty"`    // address for ForwardedPorts; empty means all interfaces
 
 	Isolation QueueIsolation `json:"isolation,omitzero"`
+	Guard     ReplicaGuard   `json:"guard,omitzero"`
 }
 
 // isBoundToAttempt reports whether the task's shim is in a domain or namespace that it shares with

@@ -12,6 +12,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/tasknet"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
 )
 
@@ -115,7 +116,7 @@ func (s Site) buildEnvOnNetwork(a *pb.Assignment, network taskNetwork, localWorl
 	set("LLMOS_NODE_ID", s.NodeID)
 	set("LLMOS_NODE_NAME", s.NodeName)
 	if s.Host != "" {
-		set(taskconventions.EnvHost, s.Host)
+		set(taskconventions.EnvHost, s.listenHost(a))
 	}
 	set("LLMOS_DEVICES", strings.Join(seen.ids, ","))
 	set("LLMOS_TASK_DIR", dir)
@@ -155,7 +156,7 @@ func (s Site) buildEnvOnNetwork(a *pb.Assignment, network taskNetwork, localWorl
 func setPortEnv(a *pb.Assignment, set func(name, value string)) {
 	ports := NamedPorts(a)
 	for _, name := range a.GetRole().GetPorts() {
-		if port := ports[name]; port > 0 {
+		if port := ports[name]; port > 0 && name != subjobs.GuardPort {
 			set(taskconventions.PortEnvName(name), strconv.Itoa(port))
 		}
 	}

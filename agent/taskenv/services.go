@@ -43,8 +43,13 @@ func (s Site) UpdateForwards(a *pb.Assignment) error {
 		return nil
 	}
 	targets, gatewayCAs := map[int][]string{}, map[int]string{}
+	guards := exec.ForwardGuards{ByPort: map[int]exec.GuardedTarget{}, ClientHosts: a.Services.ClientHosts}
 	for _, f := range forwards {
+		if f.Guard != nil && len(f.Targets) > 0 {
+			guards.ByPort[int(f.Port)] = exec.GuardedTarget{Addr: f.Targets[0], GuardAddr: f.Guard.Addr, Key: f.Guard.Key}
+			continue
+		}
 		targets[int(f.Port)], gatewayCAs[int(f.Port)] = f.Targets, f.GatewayCa
 	}
-	return exec.SetForwardTargets(s.TaskDir(a.GetTask().GetId()), targets, gatewayCAs)
+	return exec.SetForwardTargets(s.TaskDir(a.GetTask().GetId()), targets, gatewayCAs, guards)
 }

@@ -170,6 +170,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	s.configureStepContainers(a, &spec)
 	s.configureStableWorkdir(a, &spec)
 	s.configureForwards(a, &spec)
+	s.configureGuard(a, &spec)
 	return spec, s.configureAPISocket(a, &spec)
 }
 

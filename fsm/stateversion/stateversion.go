@@ -193,6 +193,7 @@ const (
 	// CompleteOutputs fails a task with an unstored output, merges the outputs of a role's tasks, moves tags
 	// when a job succeeds, and fails a job whose input would omit the output of a dependency.
 	CompleteOutputs = 11
+	GuardedReplicas = 11 // a new replica has a guard port, through which the gateways and the service's owner connect
 	TaskUmask       = 11 // RoleSpec.umask
 	LastingResults  = 11 // the checkpoints and written files of a finished job do not expire, and an event records each deletion
 	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user

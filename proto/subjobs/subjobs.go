@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -97,6 +98,24 @@ func ReplicaPort(service, slot int) string {
 // IsServicePort reports whether name is GatewayPort or a result of ReplicaPort.
 func IsServicePort(name string) bool {
 	return name == GatewayPort || strings.HasPrefix(name, "llmos-service")
+}
+
+// GuardPort is the name of the port on which the shim of a replica's first task accepts the replica's clients.
+const GuardPort = "llmos-guard"
+
+// HasGuard reports whether the spec of a replica has GuardPort.
+func HasGuard(replica *pb.JobSpec) bool {
+	return len(replica.GetRoles()) > 0 && slices.Contains(replica.Roles[0].Ports, GuardPort)
+}
+
+// WithGuard returns the spec of a service's replicas, which has GuardPort. It does not modify service.
+func WithGuard(service *pb.JobSpec) *pb.JobSpec {
+	if HasGuard(service) {
+		return service
+	}
+	replica := proto.CloneOf(service)
+	replica.Roles[0].Ports = append(replica.Roles[0].Ports, GuardPort)
+	return replica
 }
 
 // WrapFault turns an error about inner, which is in the given field of its owner, into an error about

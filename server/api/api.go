@@ -45,6 +45,8 @@ type Backend interface {
 	// StalledRanks returns the ranks of a running job that are making no progress. It works only on
 	// the leader.
 	StalledRanks(jobID string) []*pb.Stall
+	// Routes returns the gateways' routes for st.
+	Routes(st *state.State) *pb.ServiceRoutes
 	// ReportTraffic records a gateway's traffic report. It works only on the leader.
 	ReportTraffic(ctx context.Context, req *pb.ReportTrafficRequest) (*pb.ReportTrafficResponse, error)
 	// NodeSample returns the latest sample of a node's free resources, or nil if no sample has

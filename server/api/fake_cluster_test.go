@@ -19,6 +19,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/archive"
 	"llmos/server/auth"
+	"llmos/server/gateway/routes"
 	"llmos/server/keyring"
 	"llmos/server/serving"
 	"llmos/transport"
@@ -227,6 +228,8 @@ func (b *fakeBackend) Propose(ctx context.Context, cmds ...*pb.Command) ([]*pb.R
 	}
 	return apply(), nil
 }
+
+func (b *fakeBackend) Routes(st *state.State) *pb.ServiceRoutes { return routes.FromState(st, nil) }
 
 func (b *fakeBackend) ConsistentState(ctx context.Context) (*state.State, error) {
 	if b.hang != nil {

@@ -26,7 +26,7 @@ func (s *clusterService) WatchRoutes(req *pb.WatchRoutesRequest, stream grpc.Ser
 		changed := s.b.StateChanged()
 		st := s.b.LocalState()
 		if st.Index() > req.GetAfterIndex() && (sent == nil || !sent.SameRoutes(st)) {
-			if err := stream.Send(routes.FromState(st)); err != nil {
+			if err := stream.Send(s.b.Routes(st)); err != nil {
 				return err
 			}
 			sent = st

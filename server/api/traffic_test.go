@@ -29,7 +29,7 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 		t.Errorf("GetJob() returned the service view %v, %v; want Next = \"of chat-1\"", v.GetService(), err)
 	}
 	r.mustApply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{{JobId: "chat-1_0", Epoch: 1,
-		Tasks: []*pb.TaskPlacement{{NodeId: node, Ports: []int32{20000}}}}}}}})
+		Tasks: []*pb.TaskPlacement{{NodeId: node, Ports: []int32{20000, 20001}}}}}}}})
 	r.reportTaskState("chat-1_0", node, 0, taskRunning, 0)
 	r.setReasonAndProgress("")
 	x, err = api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat-1_0"})

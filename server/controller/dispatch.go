@@ -394,6 +394,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.RestoredSaves = a.Checkpoint != nil && c.st.Supports(stateversion.RestoredSaves)
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
+		a.Guard = c.replicaGuard(t, j, a.Role)
 		a.Services = c.serviceAccess(t, j)
 		k.sentServices = a.Services
 		if j.Replica != nil {

@@ -23,37 +23,60 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 	first := c.st.Task(state.TaskID(t.JobId, t.Epoch, 0))
 	access := &pb.ServiceAccess{}
 	access.Key, _ = c.serviceKey(j.Id)
-	forward := func(name, gatewayCA string, targets ...string) (addr string) {
-		port := namedPort(c.st, first, j.Spec.Roles[0], name)
-		if port == 0 {
+	forward := func(name string, to *pb.PortForward) (addr string) {
+		to.Port = namedPort(c.st, first, j.Spec.Roles[0], name)
+		if to.Port == 0 {
 			return ""
 		}
 		if t.Rank == 0 {
-			targets = slices.DeleteFunc(targets, func(to string) bool { return to == "" })
-			access.Forwards = append(access.Forwards, &pb.PortForward{Port: port, Targets: targets, GatewayCa: gatewayCA})
+			access.Forwards = append(access.Forwards, to)
 		}
-		return rankaddr.Join(taskHost(c.st, first), port)
+		return rankaddr.Join(taskHost(c.st, first), to.Port)
 	}
 	// The shim encrypts the connections to the gateways, so the tasks need no CA file.
-	access.GatewayUrl = "http://" + forward(subjobs.GatewayPort, c.gatewayCA(), gatewayAddrs(c.GatewayURLs())...)
+	gateways := &pb.PortForward{Targets: gatewayAddrs(c.GatewayURLs()), GatewayCa: c.gatewayCA()}
+	access.GatewayUrl = "http://" + forward(subjobs.GatewayPort, gateways)
 	// Other queues on the host could reach the replicas of an isolated queue through a forwarded port.
 	isolated := state.RulesForQueue(c.st, state.JobQueue(j.Spec)).Isolated != ""
 	for i, service := range services {
 		addrs := &pb.ServiceAddresses{Name: service.Serving.Owner.Name, JobId: service.Id}
 		for slot, id := range service.Serving.Owner.Slots {
 			if !isolated && slices.Contains(j.Spec.Roles[0].Ports, subjobs.ReplicaPort(i, slot)) {
-				addrs.Replicas = append(addrs.Replicas, forward(subjobs.ReplicaPort(i, slot), "", routes.StartedReplicaAddr(c.st, id)))
+				addrs.Replicas = append(addrs.Replicas, forward(subjobs.ReplicaPort(i, slot), c.forwardToReplica(id)))
 			}
 		}
 		access.Services = append(access.Services, addrs)
 	}
+	if slices.ContainsFunc(access.Forwards, func(f *pb.PortForward) bool { return f.Guard != nil }) {
+		access.ClientHosts = runHosts(c.st, j)
+	}
 	return access
+}
+
+// forwardToReplica returns a forward without its port. The forward has no target until the replica has started.
+func (c *Controller) forwardToReplica(id string) *pb.PortForward {
+	addr := routes.StartedReplicaAddr(c.st, id)
+	if addr == "" {
+		return &pb.PortForward{}
+	}
+	return &pb.PortForward{Targets: []string{addr}, Guard: routes.GuardAccess(c.st, c.st.Job(id), c.cfg.AttemptKey)}
+}
+
+// runHosts returns the sorted addresses from which the tasks of j and of its replicas can connect.
+func runHosts(st *state.State, j *pb.Job) (hosts []string) {
+	for _, job := range slices.AppendSeq([]*pb.Job{j}, replicasAndSpares(st, j.Id)) {
+		for t := range st.JobTasks(job.Id, placedEpoch(job)) {
+			hosts = rankaddr.AppendTaskHosts(hosts, st.Node(t.NodeId), true)
+		}
+	}
+	slices.Sort(hosts)
+	return slices.Compact(hosts)
 }
 
 // gatewayAddrs returns the HOST:PORT of each URL.
 func gatewayAddrs(urls []string) (addrs []string) {
 	for _, text := range urls {
-		if u, err := url.Parse(text); err == nil {
+		if u, err := url.Parse(text); err == nil && u.Host != "" {
 			addrs = append(addrs, u.Host)
 		}
 	}

@@ -8,7 +8,9 @@ import (
 	"net/http"
 
 	"llmos/proto/gatewaytls"
+	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
+	"llmos/server/gateway/routes"
 )
 
 // This file serves TLS and plain HTTP on one port, and restricts plain HTTP to the gateway's own host.
@@ -77,7 +79,7 @@ func (c *replayConn) Read(to []byte) (int, error) {
 // checkEncrypted rejects a request that arrived unencrypted from another host. The response is not
 // a redirect, because the client would then keep sending its key unencrypted first.
 func (c *clientConn) checkEncrypted() error {
-	if c.isTLS || c.isLoopback || c.preauthKeyID != nil || !c.g.RequiresTLS() {
+	if c.isTLS || c.isLoopback || c.preauthKeyID != nil || !c.g.RequiresTLS() || c.hasPlainHTTPKey() {
 		return nil
 	}
 	trust := " and trust the CA certificate that `llmos key ca` prints"
@@ -88,6 +90,21 @@ func (c *clientConn) checkEncrypted() error {
 		"behind a proxy that terminates TLS, start the gateway with --gateway-plain-http"
 	return &openai.Error{Status: http.StatusBadRequest, Type: openai.TypeInvalidRequest, Code: "https_required", NoRetry: true,
 		Message: fmt.Sprintf(format, c.req.Host, trust)}
+}
+
+// hasPlainHTTPKey reports whether the request's key belongs to a job whose shim may lack TLS. It selects the
+// same header as authenticate, which checks the key's secret.
+func (c *clientConn) hasPlainHTTPKey() bool {
+	for _, f := range c.req.Fields {
+		if f.Kind != http1.FieldAuthorization && f.Kind != http1.FieldAPIKey {
+			continue
+		}
+		if id, _, ok := routes.ParseAccessKey(apiKeyFromHeader(f)); ok {
+			key := c.g.table.Load().keys[id]
+			return key != nil && key.allowsPlainHTTP
+		}
+	}
+	return false
 }
 
 // dialPeer opens a TLS connection to another gateway of the cluster.

@@ -2,9 +2,12 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"net"
 	"syscall"
 	"time"
+
+	"llmos/proto/replicaguard"
 )
 
 // This file selects the network path to a replica.
@@ -40,7 +43,8 @@ func (r *replica) dial(ctx context.Context, network, addr string) (net.Conn, err
 		return nc, err
 	}
 	nc, err := r.dialDirect(ctx, network, addr)
-	if err == nil || r.openRelay == nil || path == pathDirect || !e.Ready {
+	mayBeBlocked := path != pathDirect || errors.Is(err, replicaguard.ErrUnavailable) // a task can outlive its shim
+	if err == nil || r.openRelay == nil || !mayBeBlocked || !e.Ready {
 		return nc, err
 	}
 	relayed, relayErr := dialRelayed(ctx, r.openRelay, r.id, addr)
@@ -59,9 +63,15 @@ func (r *replica) dial(ctx context.Context, network, addr string) (net.Conn, err
 	return relayed, nil
 }
 
-func (r *replica) dialDirect(ctx context.Context, network, addr string) (net.Conn, error) {
-	nc, err := directDialer.DialContext(ctx, network, addr)
-	if err == nil && addr == r.endpoint.Load().Addr { // a firewall may treat the metrics port differently
+// dialDirect connects without the agent, through the replica's guard if the routes name one.
+func (r *replica) dialDirect(ctx context.Context, network, addr string) (nc net.Conn, err error) {
+	e := r.endpoint.Load()
+	if e.Guard != nil {
+		nc, err = replicaguard.Dial(ctx, &directDialer, e.Guard.Addr, e.Guard.Key, addr)
+	} else {
+		nc, err = directDialer.DialContext(ctx, network, addr)
+	}
+	if err == nil && addr == e.Addr { // a firewall may treat the metrics port differently
 		r.path.Store(pathDirect)
 	}
 	return nc, err

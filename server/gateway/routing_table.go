@@ -52,7 +52,8 @@ type routeName struct {
 // accessKey is an API key together with its rate limit state.
 type accessKey struct {
 	*pb.AccessKey
-	rateLimit *rateLimit // nil if the key is unlimited
+	rateLimit       *rateLimit // nil if the key is unlimited
+	allowsPlainHTTP bool       // see ServiceRoutes.plain_http_keys
 }
 
 // SetRoutes installs new routes without affecting requests in flight. Routes with a lower index
@@ -82,7 +83,7 @@ func (g *Gateway) SetRoutes(routes *pb.ServiceRoutes) {
 		t.addRoute(w)
 	}
 	for _, k := range routes.Keys {
-		t.keys[k.Id] = &accessKey{AccessKey: k}
+		t.keys[k.Id] = &accessKey{AccessKey: k, allowsPlainHTTP: slices.Contains(routes.PlainHttpKeys, k.Id)}
 		if k.Limit != nil {
 			t.keys[k.Id].rateLimit = g.rateLimits.getOrCreate(k.Id, "the API key "+cmp.Or(k.Name, k.Id), k.Limit)
 		}

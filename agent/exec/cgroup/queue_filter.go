@@ -123,14 +123,8 @@ func buildQueueFilter(table queueTable, tag QueueTag, ingress bool) []bpfInstruc
 	p.jump(opJumpEqualImm, 0x00, 0, withoutPeer)
 	p.emit(opMovReg, 0x07, 0, 0)
 	for level := int32(maxCgroupDepth); level > 0; level-- { // the nearest entry decides
-		p.emit(opMovReg, 0x71, 0, 0)
-		p.emit(opMovImm, 0x02, 0, level)
-		p.emit(opCall, 0, 0, helperAncestorCgroup)
-		p.emit(opStore64, 0x0a, scratchStackOffset, 0)
-		p.emit(opLoadMap, unix.BPF_PSEUDO_MAP_FD<<4|0x01, 0, int32(table))
-		p.emit(0, 0, 0, 0)
-		p.stackAddress(0x02, scratchStackOffset)
-		p.emit(opCall, 0, 0, helperMapLookup)
+		emitAncestorID(&p, level)
+		emitQueueLookup(&p, table)
 		p.jump(opJumpNotEqualImm, 0x00, 0, "task")
 	}
 	p.emit(opMovReg, 0x71, 0, 0)
@@ -144,13 +138,34 @@ func buildQueueFilter(table queueTable, tag QueueTag, ingress bool) []bpfInstruc
 	p.emit(opLoadImm64, 0x02, 0, int32(tag))
 	p.emit(0, 0, 0, int32(tag>>32))
 	p.jump(opJumpEqualReg, 0x28, 0, "allow")
+	emitVerdicts(&p)
+	return p.link()
+}
+
+// emitAncestorID emits code that sets r0 to the ID of the cgroup at level above the socket in r7.
+func emitAncestorID(p *assembler, level int32) {
+	p.emit(opMovReg, 0x71, 0, 0)
+	p.emit(opMovImm, 0x02, 0, level)
+	p.emit(opCall, 0, 0, helperAncestorCgroup)
+}
+
+// emitQueueLookup emits code that replaces the cgroup ID in r0 with a pointer to the cgroup's tag, or with null.
+func emitQueueLookup(p *assembler, table queueTable) {
+	p.emit(opStore64, 0x0a, scratchStackOffset, 0)
+	p.emit(opLoadMap, unix.BPF_PSEUDO_MAP_FD<<4|0x01, 0, int32(table))
+	p.emit(0, 0, 0, 0)
+	p.stackAddress(0x02, scratchStackOffset)
+	p.emit(opCall, 0, 0, helperMapLookup)
+}
+
+// emitVerdicts ends a filter with the labels "drop" and "allow".
+func emitVerdicts(p *assembler) {
 	p.label("drop")
 	p.emit(opMovImm, 0x00, 0, 0)
 	p.emit(opExit, 0, 0, 0)
 	p.label("allow")
 	p.emit(opMovImm, 0x00, 0, 1)
 	p.emit(opExit, 0, 0, 0)
-	return p.link()
 }
 
 // emitPeerLookup emits code that jumps to "peer" with the socket at the other end in r0, which may

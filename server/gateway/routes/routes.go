@@ -22,12 +22,15 @@ const (
 )
 
 // FromState builds the routes from st. The result shares records with st and must not be modified.
-func FromState(st *state.State) *pb.ServiceRoutes {
+func FromState(st *state.State, derive KeyFunc) *pb.ServiceRoutes {
 	r := &pb.ServiceRoutes{Index: st.Index()}
 	for j := range st.Services() {
-		r.Routes = append(r.Routes, buildServiceRoute(st, j))
+		r.Routes = append(r.Routes, buildServiceRoute(st, j, derive))
 		if key := j.Serving.GetOwner().GetKey(); key != nil {
 			r.Keys = append(r.Keys, key)
+			if !j.Serving.Owner.Guarded {
+				r.PlainHttpKeys = append(r.PlainHttpKeys, key.Id)
+			}
 		}
 	}
 	slices.SortFunc(r.Routes, func(a, b *pb.ServiceRoute) int { return cmp.Compare(a.JobId, b.JobId) })
@@ -36,6 +39,7 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 	}
 	slices.SortStableFunc(r.Keys, func(a, b *pb.AccessKey) int { return cmp.Compare(a.Id, b.Id) })
 	r.Keys = slices.CompactFunc(r.Keys, func(a, b *pb.AccessKey) bool { return a.Id == b.Id }) // the services of a job share a key
+	slices.Sort(r.PlainHttpKeys)
 	queues := 0
 	for q := range st.Queues() {
 		queues++
@@ -51,7 +55,7 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 	return r
 }
 
-func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
+func buildServiceRoute(st *state.State, j *pb.Job, derive KeyFunc) *pb.ServiceRoute {
 	spec := j.Spec.Service
 	route := &pb.ServiceRoute{JobId: j.Id, Name: state.JobName(j.Spec), Queue: state.JobQueue(j.Spec), Models: state.ModelNames(j.Spec),
 		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts(), AdapterNames: j.Serving.GetAdapterNames(), OwnerId: state.RunOwnerID(j)}
@@ -63,6 +67,7 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 		e := &pb.Endpoint{JobId: r.Id, Revision: r.Replica.GetRevision(), Retires: r.Replica.GetRetireMs() != 0}
 		if t := rankZeroTask(st, r); t != nil {
 			e.NodeId, e.Addr, e.MetricsAddr = t.NodeId, namedPortAddr(st, r, t, port), namedPortAddr(st, r, t, metricsPort)
+			e.Guard = GuardAccess(st, r, derive)
 			e.Relayed = state.NeedsRelay(st.Node(t.NodeId))
 			e.Retires = e.Retires || t.Desired == pb.TaskDesired_TASK_DESIRED_STOP // the task is being stopped, for example by preemption
 		}
@@ -101,7 +106,7 @@ func TaskServingPort(st *state.State, replicaID string, port int32) *pb.Task {
 		return nil
 	}
 	t := rankZeroTask(st, r)
-	for _, name := range []string{cmp.Or(st.Job(r.Parent).GetSpec().GetService().GetPort(), defaultPort), metricsPort} {
+	for _, name := range ServedPorts(st.Job(r.Parent).GetSpec().GetService()) {
 		if t != nil && strings.HasSuffix(namedPortAddr(st, r, t, name), ":"+strconv.Itoa(int(port))) {
 			return t
 		}

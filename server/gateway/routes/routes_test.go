@@ -42,7 +42,7 @@ func newStateWithService(t *testing.T) *state.State {
 }
 
 func TestRoutesPointToFirstTaskOfReplica(t *testing.T) {
-	r := FromState(newStateWithService(t))
+	r := FromState(newStateWithService(t), nil)
 	if r.Index != 7 || len(r.Keys) != 1 || r.Queues["vision"].GetRequestsPerMin() != 9 || len(r.Routes) != 1 {
 		t.Fatalf("FromState() = %v, want index 7, 1 key, 1 route and a limit of 9 requests per minute for queue vision", r)
 	}
@@ -66,7 +66,7 @@ func TestRoutesMarkReplicaThatIsBeingRetired(t *testing.T) {
 	j.Replica.RetireMs, j.Replica.RetireIndex = 2000, 8
 	mustSucceed(t, x.PutJob(j))
 	next := x.Commit()
-	if r := FromState(next); !r.Routes[0].Endpoints[1].Retires || r.Index != 8 || st.SameRoutes(next) {
+	if r := FromState(next, nil); !r.Routes[0].Endpoints[1].Retires || r.Index != 8 || st.SameRoutes(next) {
 		t.Errorf("FromState() = %v, want changed routes at index 8 with the second endpoint retiring", r)
 	}
 }

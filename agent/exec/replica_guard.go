@@ -1,0 +1,95 @@
+package exec
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+
+	"llmos/agent/exec/cgroup"
+	"llmos/proto/replicaguard"
+)
+
+// This file keeps the clients without a key away from a replica. See "Replica guard" in DESIGN.md.
+
+// guardBufferBytes is the size of the buffer for one direction of a connection.
+const guardBufferBytes = 16 << 10
+
+// ReplicaGuard holds the settings of a replica's task. It is zero for other tasks.
+type ReplicaGuard struct {
+	Addr    string           `json:"addr,omitempty"` // where the shim accepts clients; empty for ranks above 0
+	Key     []byte           `json:"key,omitempty"`
+	Private cgroup.PortRules `json:"private"`
+	// If true, LLMOS_HOST is a loopback address, and the task also starts where the port filter is unavailable.
+	OnLoopback bool `json:"on_loopback,omitempty"`
+}
+
+// startGuard connects the clients that have the key to the task's private ports until stop is called.
+func (s *shim) startGuard() (stop func(), err error) {
+	guard := s.spec.Guard
+	l, err := net.Listen("tcp", guard.Addr)
+	if err != nil {
+		return nil, fmt.Errorf("cannot listen for connections from the gateways: %w", err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	context.AfterFunc(ctx, func() { _ = l.Close() })
+	// The connections outlast ctx, so that a client receives all data that the task sent before it exited.
+	go proxyConns(ctx, l, func(client net.Conn) {
+		task, err := replicaguard.Accept(client, guard.Key, func(port int) (net.Conn, error) { return guard.dialTask(client, port) })
+		if err != nil {
+			return
+		}
+		defer task.Close()
+		splice(client, task, copyWithoutPipe)
+	})
+	return stop, nil
+}
+
+// copyWithoutPipe is like io.Copy, but never uses splice(2). That call needs a pipe for each direction of each
+// idle connection, and a replica has thousands of connections.
+func copyWithoutPipe(to io.Writer, from io.Reader) (int64, error) {
+	return io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, guardBufferBytes))
+}
+
+// dialTask connects to a private port at the address that the client dialed, or else on loopback.
+func (g ReplicaGuard) dialTask(client net.Conn, port int) (net.Conn, error) {
+	if !slices.Contains(g.Private.Ports, port) {
+		return nil, fmt.Errorf("port %d is not a private port of the task", port)
+	}
+	local := *client.LocalAddr().(*net.TCPAddr)
+	local.Port = port
+	conn, err := net.DialTimeout("tcp", local.String(), forwardDialTimeout)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return net.DialTimeout("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)), forwardDialTimeout)
+	}
+	return conn, err
+}
+
+// protectPorts attaches the port filter to the cgroup with the given name, if the task is a replica.
+func (s *shim) protectPorts(group string) *startError {
+	guard := s.spec.Guard
+	if len(guard.Private.Ports) == 0 || group == "" || os.Geteuid() != 0 {
+		return nil
+	}
+	err := cgroup.DetectHierarchies().ProtectPorts(group, s.spec.Cgroup, guard.Private)
+	if err == nil {
+		err = markRunningContainers(filepath.Dir(s.dir))
+	}
+	if err == nil {
+		return nil
+	}
+	if guard.OnLoopback {
+		fmt.Fprintln(os.Stderr, "shim: cannot filter the connections to the replica:", err)
+		return nil
+	}
+	const format = "the task was not started, because node %s cannot block direct connections to the replica: %v"
+	startErr := newStartError(ExitCannotStart, format, s.spec.NodeName, err)
+	startErr.blameless = true
+	return startErr
+}
