@@ -35,12 +35,16 @@ const (
 type Evidence struct {
 	Task TaskState
 	Now  time.Time // the latest time at which the task could write
+	// A signal or a lost host ended the task. Unlike an error of the script, a kill is as likely during
+	// a save as at any other time.
+	WasKilled bool
 
 	Announced bool // the task announced the entry, and has not written to the entry since
 	Renamed   bool // the entry was renamed into place, and was not written since
 
 	TaskAnnounces bool  // the task has announced some checkpoint
 	HasSuccessor  bool  // the task has begun the next save of the same series
+	HasCheckpoint bool  // the job has a checkpoint to resume from
 	Reused        bool  // the entry held an earlier save
 	WasLeftOpen   bool  // a file was seen open for writing, and nothing was written since
 	Previous      Shape // shape of the previous finished save; zero if there is none
@@ -107,8 +111,15 @@ func isUnknownFormatFinished(s Entry, e Evidence, settled func(time.Duration) bo
 		return false
 	case e.HasSuccessor:
 		return e.Task == TaskInterrupted || settled(shortSettleDelay)
-	case e.Task == TaskInterrupted, e.WasLeftOpen: // the writer may have been killed with a file open
+	case e.WasLeftOpen: // the writer may have been killed with a file open
 		return false
+	case e.Task == TaskInterrupted:
+		crash := crashEvidence{wasKilled: e.WasKilled, wasQuiet: e.Now.Sub(s.LastChange()) >= shortSettleDelay}
+		if e.Previous.Files > 0 {
+			return crash.matches(s.Shape, e.Previous)
+		}
+		// A rank gets only one entry, so a doubtful entry must not replace a checkpoint.
+		return !s.IsDir && s.Shape.Bytes > 0 && !e.HasCheckpoint && crash.acceptsFirst(s.HasStep(), false)
 	case s.IsDir: // a script can pause between two files
 		return e.Previous.Files > 0 && looksWhole && settled(SettleDelay)
 	}
@@ -117,4 +128,33 @@ func isUnknownFormatFinished(s Entry, e Evidence, settled func(time.Duration) bo
 	}
 	// A file without a step never gets a successor, so it must be accepted eventually.
 	return !s.HasStep() && settled(shrunkSettleDelay)
+}
+
+// crashEvidence describes the end of a task that did not exit in order.
+type crashEvidence struct {
+	wasKilled bool // see Evidence.WasKilled
+	wasQuiet  bool // the task lived for shortSettleDelay after the last write to the save
+}
+
+// matches reports whether a save in an unknown format may replace the previous save.
+func (c crashEvidence) matches(shape, previous Shape) bool {
+	switch {
+	case shape.isSmallerThan(previous):
+		return false
+	case shape == previous, c.wasQuiet:
+		return true
+	}
+	return !c.wasKilled && shape.Bytes >= previous.Bytes
+}
+
+// acceptsFirst reports whether to store a save that has no previous save to compare with. A save without a
+// step may have replaced any number of saves, so a job without a checkpoint gets that save as it is.
+func (c crashEvidence) acceptsFirst(hasStep, hasCheckpoint bool) bool {
+	switch {
+	case c.wasQuiet, !hasStep && !hasCheckpoint:
+		return true
+	case hasStep && hasCheckpoint:
+		return false
+	}
+	return !c.wasKilled
 }

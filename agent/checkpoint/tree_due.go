@@ -154,8 +154,12 @@ func (p *treePlanner) hasSideFileSettled(it *treeItem) bool {
 	if it.renamed || p.hasLived(it, shortSettleDelay) || p.obs.Task >= TaskStopped {
 		return true
 	}
+	if p.obs.Task == TaskRunning { // a task that keeps its state in small files may never pause
+		return p.newestSaveTime() == 0 && it.changed.Bytes > 0 && it.Written-it.Began >= int64(SettleDelay)
+	}
 	isWholeJSON := path.Ext(it.Path) == ".json"
-	return p.obs.Task != TaskRunning && (isWholeJSON || p.precedesLeaderSave(it.Written))
+	isAsLarge := it.changed.Bytes > 0 && (it.stored == nil || it.changed.Bytes >= it.stored.WrittenBytes)
+	return isWholeJSON || p.precedesLeaderSave(it.Written) || isAsLarge && p.newestSaveTime() == 0
 }
 
 // precedesLeaderSave reports whether a change is older than a save of the leading rank that this rank's

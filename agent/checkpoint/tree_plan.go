@@ -71,12 +71,15 @@ type treePlanner struct {
 	ready    map[*treeItem]bool
 	held     map[*treeItem]bool // finished, but another entry of the same save is not
 	blocker  *treeItem          // the oldest save that is omitted although it is newer than all others
+
+	lacksQuiet map[*treeItem]bool // finished only by isWholeWithoutQuiet
 }
 
 // Plan decides which changes of a scan are finished. If several saves have finished since the last
 // tree, the plan has only the oldest, so the caller must scan again after each Commit.
 func (t *TreeTracker) Plan(s *TreeScan) (d Decision) {
 	p := &treePlanner{TreeTracker: t, TreeScan: s, series: map[string][]*treeItem{}, ready: map[*treeItem]bool{}, held: map[*treeItem]bool{}}
+	p.lacksQuiet = map[*treeItem]bool{}
 	slices.SortFunc(s.items, func(a, b *treeItem) int { return compareWritten(a.Entry, b.Entry) })
 	p.indexItems()
 	p.findFinished()
@@ -101,6 +104,7 @@ func (t *TreeTracker) Plan(s *TreeScan) (d Decision) {
 func (p *treePlanner) indexItems() {
 	var saves []*savetree.Entry
 	for _, it := range p.items {
+		p.noteVersion(it)
 		if it.Kind == savetree.Save {
 			p.series[it.Series] = append(p.series[it.Series], it)
 			saves = append(saves, &it.Entry)
@@ -138,6 +142,9 @@ func (p *treePlanner) findFinished() {
 		case p.isShardQuiet(it):
 			it.Shard = true
 			p.ready[it] = true
+		case p.isWholeWithoutQuiet(it):
+			p.lacksQuiet[it] = true
+			p.ready[it] = true
 		}
 	}
 }
@@ -165,7 +172,7 @@ func (p *treePlanner) holdIncompleteSaves() (held bool) {
 		if it.Kind == savetree.Save && p.isFollowed(it) && !p.hasUnsettledCompanion(it) {
 			continue
 		}
-		if p.lacksCompanion(it) || p.hasUnfinishedSibling(it) {
+		if p.lacksCompanion(it) || p.hasUnfinishedSibling(it) || p.lacksRestOfSave(it) {
 			p.ready[it] = false
 			p.held[it] = true
 			held = true

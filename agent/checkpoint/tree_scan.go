@@ -33,6 +33,8 @@ const (
 type Observation struct {
 	Task TaskState
 	Now  time.Time // the latest time at which the task could write
+	// See Evidence.WasKilled.
+	WasKilled bool
 
 	Renames       map[string]time.Time    // the entries that were renamed into place
 	Announcements map[string]Announcement // by path; the announcements that no stored tree reflects yet
@@ -356,6 +358,8 @@ func (t *TreeTracker) classifyByContent(dir TreeDir, it *treeItem) savetree.Kind
 	switch {
 	case t.Logs[n.path]:
 		return savetree.Log
+	case it.stored != nil && it.stored.Kind == savetree.Save: // a torn file can be small enough to look like a side file
+		return savetree.Save
 	case !isText && (it.Step != savetree.NoStep || n.id.Size > maxPointerBytes || !utf8.Valid(head) || bytes.IndexByte(head, 0) >= 0):
 		return savetree.Save
 	}

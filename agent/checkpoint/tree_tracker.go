@@ -129,6 +129,8 @@ type pendingState struct {
 	reported string // the skip reason that the user has seen
 	writing  bool   // the servers know that this rank is adding to a stored shard
 
+	versions fileVersions
+
 	head    []byte // the first bytes of a file
 	size    int64
 	appends int // number of consecutive scans that found only appended data

@@ -161,10 +161,21 @@ func (sv *Saver) taskState(ended bool) (checkpoint.TaskState, time.Time) {
 	return checkpoint.TaskStopped, time.UnixMilli(end.EndedMS)
 }
 
+// wasKilled returns checkpoint.Evidence.WasKilled for a task in the given state.
+func (sv *Saver) wasKilled(task checkpoint.TaskState) bool {
+	if task != checkpoint.TaskInterrupted {
+		return task == checkpoint.TaskTerminated
+	}
+	const shellSignalBase = 128 // a shell adds the signal that killed its command
+	end, err := exec.ReadExit(sv.manager.Site().TaskDir(sv.taskID))
+	return err != nil || end == nil || end.State != exec.Failed || end.Signal != 0 || end.Code > shellSignalBase || end.LeftoverTree
+}
+
 // gatherEvidence returns what the saver knows about a candidate. all lists every candidate.
 func (sv *Saver) gatherEvidence(f checkpointCandidate, all []checkpointCandidate, task checkpoint.TaskState, until time.Time) checkpoint.Evidence {
 	return checkpoint.Evidence{
 		Task: task, Now: until, Previous: sv.previousShape(f), TaskAnnounces: sv.announces,
+		WasKilled: sv.wasKilled(task), HasCheckpoint: sv.hasStored || sv.resume != nil,
 		Announced: f.announcement != nil, Renamed: !f.renamedAt.IsZero(),
 		Reused: sv.peekState(f.path).wasStored() || f.Name == sv.newest.Name || !f.OldestChange.IsZero() && f.OldestChange.Before(sv.startedAt),
 		HasSuccessor: slices.ContainsFunc(all, func(next checkpointCandidate) bool {

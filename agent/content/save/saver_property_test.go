@@ -237,6 +237,9 @@ func (s *savingScript) saveIndex(c *pb.Checkpoint) int {
 		return -1
 	}
 	i := slices.IndexFunc(s.finished, func(save finishedSave) bool { return maps.Equal(save.files, files) })
+	if i < 0 && s.isTornFirstFile(c) {
+		return -1
+	}
 	if i < 0 {
 		s.t.Fatalf("the checkpoint of step %d (%s) has the files %q, want those of one finished save", c.Step, c.Name, files)
 	}
@@ -244,6 +247,11 @@ func (s *savingScript) saveIndex(c *pb.Checkpoint) int {
 		s.t.Fatalf("the save of step %d is stored as step %d, want the same step", s.finished[i].step, c.Step)
 	}
 	return i
+}
+
+// isTornFirstFile reports whether a checkpoint is a file that the kill may have cut short, and that replaces no checkpoint.
+func (s *savingScript) isTornFirstFile(c *pb.Checkpoint) bool {
+	return s.killIn == 0 && !s.style.isDir && s.style.signal != finishedByRename && len(s.reports) == 1 && s.reports[0] == c
 }
 
 // resumedSaveIndex checks every stored checkpoint, and returns the index of the save that the servers
@@ -276,7 +284,7 @@ func (s *savingScript) checkNewestSaveIsStored(want int) {
 
 // TestStoredCheckpointNeverMixesFilesOfDifferentSaves draws how a script saves, where it pauses and where it is killed.
 // Every stored checkpoint must be exactly one finished save of the step under which it is stored, and
-// the job must resume from the newest stored save.
+// the job must resume from the newest stored save. Only a job without a checkpoint can get a torn file.
 func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 	base := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {

@@ -56,6 +56,7 @@ func (sv *Saver) observe(ended bool, users taskdir.DirUsers) (obs *checkpoint.Ob
 	}
 	obs.Leader, obs.Leads = sv.manager.LeaderTree(sv.baseKey)
 	obs.Task, obs.Now = sv.taskState(ended)
+	obs.WasKilled = sv.wasKilled(obs.Task)
 	if obs.Task == checkpoint.TaskSucceeded && users.Running && !obs.OnlyAnnounced { // other ranks may still be writing
 		obs.Task = checkpoint.TaskTerminated
 	}
