@@ -21,6 +21,7 @@ import (
 // the image.
 func newApptainerLaunchConfig(files *taskfs.Dir, dir string, spec Spec) (launchConfig, *startError) {
 	l := launchConfig{path: spec.ApptainerPath, argv: spec.Command, env: spec.Env, workdir: HomeDir(dir), dir: dir, sandbox: newTaskSandbox(dir, spec), cpus: spec.CPUs}
+	l.umask = spec.Umask
 	l.credential = spec.Account.Credential()
 	c := &container.ApptainerCommand{Binary: spec.ApptainerPath, Image: newApptainerPull(dir, spec, l.credential).ImagePath(), Command: spec.Command, UseEntrypoint: spec.UseEntrypoint || len(spec.Command) == 0,
 		Env: spec.Env, Workdir: spec.Workdir, Home: HomeDir(dir), Temp: TempDir(dir)}

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/cgroup"
+	"llmos/proto/taskconventions"
 	"llmos/proto/util/oomscore"
 )
 
@@ -98,6 +99,12 @@ func (f *forkThread) fork(l launchConfig, files []*os.File, terminal bool) (pid 
 		l.argv, l.env = l.apptainer.Argv(), l.apptainer.Environment([]string{"PATH=" + os.Getenv("PATH"), taskDirEnvPrefix + l.dir})
 	}
 	chownPipes(files, l.credential)
+	if mask, _ := taskconventions.ParseUmask(l.umask); mask != taskconventions.DefaultUmask {
+		// If a seccomp filter denies the call, the shim's other threads have the umask until the fork has ended.
+		_ = unix.Unshare(unix.CLONE_FS)
+		unix.Umask(mask)
+		defer unix.Umask(taskconventions.DefaultUmask)
+	}
 	oomscore.StartKillable(f.oomScore, func() {
 		pid, err = cgroup.ForkExecInGroup(f.group.Dir, l.path, l.argv, &syscall.ProcAttr{Dir: l.workdir, Env: l.env,
 			Files: []uintptr{files[0].Fd(), files[1].Fd(), files[2].Fd()}, Sys: attr})

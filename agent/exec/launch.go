@@ -49,7 +49,8 @@ type launchConfig struct {
 	credential *syscall.Credential // nil to run as the shim's user
 	dir        string              // the task directory
 	sandbox    taskSandbox
-	cpus       []int // CPU affinity; empty means all CPUs
+	cpus       []int  // CPU affinity; empty means all CPUs
+	umask      string // see Spec.Umask
 
 	apptainer *container.ApptainerCommand // nil unless the task runs in Apptainer
 	// If set, path is unknown until the fork thread has entered the sandbox and called this function.
@@ -96,6 +97,7 @@ func newLaunchConfig(dir string, spec Spec, access *taskfs.Access, needsSandbox 
 		return newApptainerLaunchConfig(files, dir, spec)
 	}
 	l := launchConfig{argv: spec.Command, env: spec.Env, workdir: spec.Workdir, dir: dir, sandbox: newTaskSandbox(dir, spec), cpus: spec.CPUs}
+	l.umask = spec.Umask
 	if len(spec.Command) == 0 || spec.Command[0] == "" {
 		return l, newStartError(ExitCannotStart, "the task has no command")
 	}

@@ -103,6 +103,7 @@ type Spec struct {
 	Account             *processsetup.Account `json:"account"`               // User as resolved on this node; set by the Driver
 	OwnedPaths          []string              `json:"owned"`                 // paths that User must own before the start
 	StopSignal          string                `json:"stop_signal"`           // empty means SIGTERM
+	Umask               string                `json:"umask,omitempty"`       // see RoleSpec.umask
 	GraceMS             int64                 `json:"grace_ms"`              // 0 means DefaultGrace
 	MemoryBytes         int64                 `json:"memory_bytes"`          // 0 means no limit
 	FallbackMemoryLimit int64                 `json:"memory_most,omitempty"` // applies if MemoryBytes is 0; 0 means no limit

@@ -146,6 +146,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		CacheDir: attachedCacheDir(dir), ShortDir: s.shortPathIfLinked(dir), RecordDir: record, Leased: a.GetLease() != pb.LeaseMode_LEASE_MODE_UNSPECIFIED || a.GetSpareOf() != "",
 	}
 	spec.PythonDir = pythonDir
+	spec.Umask = role.GetUmask()
 	if err := s.writeNCCLConf(a, network, localWorld, &spec); err != nil {
 		return spec, err
 	}

@@ -203,6 +203,7 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 		key = newID()
 	}
 	completeRoles(st, req.Spec)
+	completeUmasks(st, req.Spec, req.GetUpdate())
 	submit := &pb.SubmitJob{RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit()}
 	if st.Supports(stateversion.Admission) {
 		submit.TaskId = p.TaskID()

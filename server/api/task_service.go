@@ -97,6 +97,7 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 			return nil, fault.From(err)
 		}
 		spec = file.Spec
+		a.inheritUmask(spec)
 	}
 	resp, err := s.jobs.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: req.RequestId, RequestDigests: req.RequestDigests, Spec: spec})
 	if err != nil {

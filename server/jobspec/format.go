@@ -76,6 +76,7 @@ func canonicalSpec(spec *pb.JobSpec) *pb.JobSpec {
 func canonicalizeRole(r *pb.RoleSpec) {
 	r.Resources, r.Auxiliary = nilIfEmpty(r.Resources), false
 	r.NotRoot = false
+	r.Umask = "" // the shell that submits a job file supplies the umask
 	if models := r.Resources.GetGpuModels(); len(models) > 0 {
 		r.Resources.GpuModel, r.Resources.GpuModels = "", nil
 		SetGPUModels(r.Resources, models)

@@ -170,6 +170,7 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 		w.Follow, w.Job, w.Artifact = "", "", nil
 	}
 	for _, r := range spec.Roles {
+		r.Umask = "" // a new umask alone is no change
 		for _, m := range r.Volumes {
 			m.Id = ""
 		}

@@ -20,6 +20,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/proto/taskconventions"
 	"llmos/server/jobinput"
 	"llmos/server/jobspec"
 )
@@ -44,6 +45,7 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 			return err
 		}
 		p.requests[spec] = request
+		passUmask(spec) // after describeRequest, so that a retry can have another umask
 		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil {
 			if p.LocateError != nil {
 				return p.LocateError(err, i)
@@ -58,6 +60,16 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 		}
 	}
 	return nil
+}
+
+// passUmask gives a job's tasks the umask of this process.
+func passUmask(spec *pb.JobSpec) {
+	if processUmask == taskconventions.DefaultUmask {
+		return
+	}
+	for _, role := range subjobs.Roles(spec) {
+		role.Umask = taskconventions.FormatUmask(processUmask)
+	}
 }
 
 func (p *Preparer) checkBeforeImport(ctx context.Context, spec *pb.JobSpec, inPipeline bool) error {
