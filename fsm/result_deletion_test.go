@@ -39,7 +39,8 @@ func TestArchivedJobRecordsDeletionOfItsResults(t *testing.T) {
 		want       []string
 	}{
 		"low disk": {StateVersion, true, false,
-			[]string{"llmos deleted the checkpoints and the stored written files, because less than 10% of the disk of node n-0000 was free"}},
+			[]string{"llmos deleted the checkpoints and the stored written files, " +
+				"because less than 10% of the disk of node n-0000 was free"}},
 		"limit": {StateVersion, false, true,
 			[]string{"llmos deleted the checkpoints, " + limit, "the stored written files expire 7 days after their last use, " + limit}},
 		"old version": {stateversion.LastingResults - 1, false, true, nil},

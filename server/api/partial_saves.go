@@ -76,5 +76,6 @@ func (c *fileCollector) addPart(ctx context.Context, part *pb.Checkpoint) error 
 func (c *fileCollector) wroteOnlySaves(task *pb.Task) bool {
 	isRecent := c.b.Now().Sub(time.UnixMilli(task.EndedMs)) < taskconventions.WrittenFilesRetention
 	wouldBeStored := isRecent || c.job.WrittenRanks <= c.rank
-	return task.State == pb.TaskState_TASK_STATE_SUCCEEDED && wouldBeStored && !c.hasUnstoredFiles(task) && c.storedVersion(task.Epoch) == nil
+	hasSucceeded := task.State == pb.TaskState_TASK_STATE_SUCCEEDED
+	return hasSucceeded && wouldBeStored && !c.hasUnstoredFiles(task) && c.storedVersion(task.Epoch) == nil
 }

@@ -86,7 +86,8 @@ func (s *clusterService) CollectFiles(ctx context.Context, req *pb.CollectFilesR
 		return nil, failure
 	}
 	if deletions := resultDeletions(st, job); len(deletions) > 0 && c.resp.Artifact == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no files to download: %s", job.Id, deletions[len(deletions)-1]).
+		latest := deletions[len(deletions)-1]
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no files to download: %s", job.Id, latest).
 			Hint("to keep a file permanently, list it in the job's outputs")
 	}
 	return c.resp, nil
