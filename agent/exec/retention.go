@@ -111,7 +111,7 @@ func RetainWorkdir(dir string) error {
 }
 
 // IsWorkdirRetained reports whether the working directory of the task in dir must be kept.
-func IsWorkdirRetained(dir string, _ ...time.Time) bool {
+func IsWorkdirRetained(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, retainMarkerFile))
 	return err == nil || hasFallbackMarker(dir)
 }

@@ -60,7 +60,7 @@ func DefaultCheckpointDir(dir string) string { return filepath.Join(HomeDir(dir)
 // claim. The claim prevents the task from being started again. A retained working directory is also
 // kept.
 func PruneTaskDir(dir string) error {
-	held := IsWorkdirRetained(dir, time.Now())
+	held := IsWorkdirRetained(dir)
 	entries, err := os.ReadDir(dir)
 	if err == nil {
 		err = procfs.CheckNoMountsUnder(dir)
