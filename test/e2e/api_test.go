@@ -201,7 +201,7 @@ var apiRequests = []struct {
 	{"TestNode", apiRequest{"nowhere", "", `{}`, 404}},
 	{"DivideGPU", apiRequest{"nowhere", "", `{}`, 404}},
 	{"RemoveNode", apiRequest{"nowhere", "", "", 404}},
-	{"CreateJoinToken", apiRequest{"", "", `{"role": "MEMBER_ROLE_USER"}`, 200}},
+	{"CreateJoinToken", apiRequest{"", "", `{"role": "MEMBER_ROLE_AGENT"}`, 200}},
 	{"CreateAccessKey", apiRequest{"", "", `{"queue": "vision"}`, 200}},
 	{"ListAccessKeys", apiRequest{"", "", "", 200}},
 	{"RemoveAccessKey", apiRequest{"nothing", "", "", 404}},

@@ -38,6 +38,7 @@ func newSharedHost(t *testing.T) *sharedHost {
 		}
 	}})
 	err = errors.Join(err, os.Chmod(filepath.Dir(h.dir), 0o755), os.Chmod(h.dir, 0o755), os.MkdirAll(exec.HomeDir(site.TaskDir("red-2.e1.r0")), 0o755))
+	err = errors.Join(err, os.WriteFile(filepath.Join(site.TaskDir("red-2.e1.r0"), "spec.json"), []byte("{}"), 0o600))
 	for _, dir := range []string{neighborDir + "/step-1", "project/step-1"} {
 		dir = filepath.Join(h.dir, dir)
 		err = errors.Join(err, os.MkdirAll(dir, 0o755), os.WriteFile(dir+"/weights", []byte(dir), 0o644), os.WriteFile(dir+"/.done", nil, 0o644))
@@ -70,9 +71,9 @@ func TestTaskOutputCannotIncludeOtherTasksFiles(t *testing.T) {
 			}
 			h.assignment.Role.Workdir = filepath.Join(h.dir, c.workdir)
 			h.assignment.Outputs = []*pb.OutputSpec{{Path: c.output, Artifact: "out"}}
-			_, err := NewResults(h.manager).storeOutput(t.Context(), h.assignment, 0, nil)
-			if (err == nil) != c.wantStored || (len(h.stored) > 0) != c.wantStored {
-				t.Errorf("storeOutput() stored %v and returned %v, want the output stored: %v", h.stored, err, c.wantStored)
+			output, err := NewResults(h.manager).storeOutput(t.Context(), h.assignment, 0, nil)
+			if (err == nil) != c.wantStored || (output.manifest != nil) != c.wantStored {
+				t.Errorf("storeOutput() stored %v and returned %v, want the output stored: %v", output.manifest, err, c.wantStored)
 			}
 		})
 	}
