@@ -7552,8 +7552,8 @@ type CreateJoinTokenRequest struct {
 	Role  MemberRole             `protobuf:"varint,1,opt,name=role,proto3,enum=llmos.v1.MemberRole" json:"role,omitempty"`
 	// Lifetime of the token in milliseconds. 0 means one hour.
 	TtlMs int64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// Name of the user or service account that the token admits. If empty, anyone may use the token,
-	// and a user who joins with the token becomes an administrator.
+	// Name of the user or service account that the token admits. Required for a user's token.
+	// Without this field, the token admits one server or agent.
 	Person string `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`
 	// Role to grant to person. If unspecified, the existing roles are unchanged.
 	AccessRole AccessRole `protobuf:"varint,361,opt,name=access_role,json=accessRole,proto3,enum=llmos.v1.AccessRole" json:"access_role,omitempty"`

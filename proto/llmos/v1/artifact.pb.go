@@ -1164,7 +1164,7 @@ type PublishArtifact struct {
 	Tag     string                 `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`                     // Tag to move to the version. Empty means no tag.
 	User    string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
 	AsQueue string                 `protobuf:"bytes,5,opt,name=as_queue,json=asQueue,proto3" json:"as_queue,omitempty"` // Queue on whose behalf the request is made.
-	Queue   string                 `protobuf:"bytes,6,opt,name=queue,proto3" json:"queue,omitempty"`                    // The artifact's queue. Used only if the artifact is new.
+	Queue   string                 `protobuf:"bytes,6,opt,name=queue,proto3" json:"queue,omitempty"`                    // A new artifact's queue. Empty means as_queue, and "/" means all queues.
 	// The limit on the rights of the user's credential or task.
 	Limit         *RightsLimit `protobuf:"bytes,1200,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields

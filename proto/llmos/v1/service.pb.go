@@ -1716,7 +1716,7 @@ func (x *ScaleServiceResponse) GetIndex() uint64 {
 type CreateAccessKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Empty means all queues in which the caller has at least the member role.
+	// "/" means all queues in which the caller is a member. So does empty, except that a member of "/" gets the default queue.
 	Queue         string     `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	TtlMs         int64      `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // Lifetime of the key. 0 means no limit. A personal key also ends with the login.
 	Limit         *RateLimit `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
