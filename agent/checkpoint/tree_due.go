@@ -159,7 +159,7 @@ func (p *treePlanner) hasSideFileSettled(it *treeItem) bool {
 	}
 	isWholeJSON := path.Ext(it.Path) == ".json"
 	isAsLarge := it.changed.Bytes > 0 && (it.stored == nil || it.changed.Bytes >= it.stored.WrittenBytes)
-	return isWholeJSON || p.precedesLeaderSave(it.Written) || isAsLarge && p.newestSaveTime() == 0
+	return isWholeJSON || p.precedesLeaderSave(it.Written) || isAsLarge && p.newestSaveTime() == 0 && !p.obs.HasMovedDir
 }
 
 // precedesLeaderSave reports whether a change is older than a save of the leading rank that this rank's

@@ -49,7 +49,7 @@ func (p *treePlanner) isWholeWithoutQuiet(it *treeItem) bool {
 		return false
 	case p.obs.Task == TaskRunning:
 		return p.isWholeWhileRunning(it)
-	case p.obs.Task >= TaskStopped:
+	case p.obs.Task >= TaskStopped, p.obs.HasMovedDir:
 		return false
 	}
 	crash := crashEvidence{wasKilled: p.obs.WasKilled, wasQuiet: p.hasLived(it, shortSettleDelay)}

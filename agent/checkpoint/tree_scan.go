@@ -35,6 +35,8 @@ type Observation struct {
 	Now  time.Time // the latest time at which the task could write
 	// See Evidence.WasKilled.
 	WasKilled bool
+	// The ended task has renamed its link to the tmpfs, so it has left no files at the checkpoint path.
+	HasMovedDir bool
 
 	Renames       map[string]time.Time    // the entries that were renamed into place
 	Announcements map[string]Announcement // by path; the announcements that no stored tree reflects yet

@@ -44,6 +44,21 @@ func (sv *Saver) detectNextTree(dir checkpoint.TreeDir, obs *checkpoint.Observat
 	return &decision, nil
 }
 
+// hasMovedMemoryLink reports whether the task has renamed a checkpoint directory that is a link to the tmpfs.
+func (sv *Saver) hasMovedMemoryLink() bool {
+	if memoryDir, _ := sv.task.MemoryDirAndLink(); memoryDir == "" {
+		return false
+	}
+	base, dir := sv.task.LocateCheckpointDir()
+	home, err := sv.task.Open(base)
+	if err != nil {
+		return false
+	}
+	defer home.Close()
+	link := findMemoryLink(sv.task, home, dir)
+	return link != "" && link != dir
+}
+
 // observe describes the task to the tracker. outside is an announced path that no tree can hold.
 func (sv *Saver) observe(ended bool, users taskdir.DirUsers) (obs *checkpoint.Observation, outside string) {
 	root, dir := sv.rootAndRelPath(sv.scanDir)
@@ -57,6 +72,7 @@ func (sv *Saver) observe(ended bool, users taskdir.DirUsers) (obs *checkpoint.Ob
 	obs.Leader, obs.Leads = sv.manager.LeaderTree(sv.baseKey)
 	obs.Task, obs.Now = sv.taskState(ended)
 	obs.WasKilled = sv.wasKilled(obs.Task)
+	obs.HasMovedDir = obs.Task != checkpoint.TaskRunning && sv.hasMovedMemoryLink()
 	if obs.Task == checkpoint.TaskSucceeded && users.Running && !obs.OnlyAnnounced { // other ranks may still be writing
 		obs.Task = checkpoint.TaskTerminated
 	}
