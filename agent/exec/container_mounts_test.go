@@ -83,8 +83,8 @@ func TestTaskResultsExcludeRootOnlyHostFiles(t *testing.T) {
 			s.Mounts = []Mount{{Source: allowed + "/mine", Target: "/m", AllowedDir: allowed}, {Source: allowed + "/mine/data", Target: "/single", AllowedDir: allowed},
 				{Source: s.JobDir, Target: s.JobDir, AllowedDir: allowed}}
 		})
-		if end := waitForTaskExit(t, h); end.State != Succeeded {
-			t.Fatalf("the task ended with %+v, want success; output: %s", end, readTaskLog(t, dir))
+		if end := waitForTaskExit(t, h); end.State != Failed || !strings.Contains(end.Reason, "cannot copy the result m/root") {
+			t.Fatalf("the task ended with %+v, want a failure for the result m/root; output: %s", end, readTaskLog(t, dir))
 		}
 		for name, want := range map[string]string{"m/out/copy": "data\ndata\n", "tmp/result": "image\n", "m/root": "", "tmp/link/root": ""} {
 			if got, _ := os.ReadFile(filepath.Join(HomeDir(dir), name)); string(got) != want {

@@ -32,6 +32,7 @@ ln -s /etc/passwd out/host
 func TestUnstorableOutputFailsTheJobAndMovesNoTag(t *testing.T) {
 	l := startLaptop(t, 1)
 	l.writeProjectFiles("old/weights", "old\n", "tune.yaml", `name: tune
+hold: true
 retries: 2
 command: mkdir out; echo new >out/weights; ln -s /no/such/file out/tokenizer; echo new >metrics
 outputs: [{path: metrics, artifact: metrics}, {path: out, artifact: "model:best"}]
@@ -43,7 +44,8 @@ roles:
 `)
 	l.runCLI("data", "push", "old", "model:best").checkOutput(0)
 	l.runCLI("run", "tune.yaml").checkOutput(0)
-	l.runCLI("run", "--wait", "--name", "next", "--after", "tune", "--input", "model:best", "--", "true")
+	l.runCLI("run", "--name", "next", "--after", "tune", "--input", "model:best", "--", "true").checkOutput(0)
+	l.runCLI("update", "tune", "--release").checkOutput(0)
 	l.WaitForJob("next", "no attempt", func(v *pb.JobView) bool { return v.Job.FinishedMs > 0 && v.Job.Epoch == 0 })
 	l.WaitForJob("tune", "one attempt", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED && v.Job.Epoch == 1 })
 	l.runCLI("why", "tune").checkOutput(0, "cannot follow the symbolic link out/tokenizer: no such file or directory", "llmos pull tune-1")

@@ -151,7 +151,7 @@ var otherFields = strings.Fields(`
 	JobSpec.name JobSpec.generate_name JobSpec.labels JobSpec.may RoleSpec.name RoleSpec.args RoleSpec.stop_signal RoleSpec.ports RoleSpec.driver
 	OutputSpec.artifact OutputSpec.tag OutputSpec.completes ArtifactRef.tag ServiceSpec.models ServiceSpec.port ServiceSpec.engine
 	Resources.gpu_model Resources.gpu_models Resources.mig_profile ArraySpec.indices ArraySpec.whole ArraySpec.metric SweepParameter.name SweepParameter.values
-	CronSpec.schedule CronSpec.time_zone
+	CronSpec.schedule CronSpec.time_zone RoleSpec.umask
 	ExprMatch.key ExprMatch.values PlacementSpec.within PlacementSpec.prefer_within PlacementSpec.spread Probe.http_path Probe.command Probe.port
 	PlacementSpec.near PlacementSpec.apart ScaleSpec.metric TrafficSpec.affinity WeightsSpec.initial WeightsSpec.reload_path
 	CheckpointSpec.model TimeLimitWarning.signal SlurmSpec.options SlurmSpec.script SlurmSpec.user SlurmSpec.submit_host SlurmSpec.submit_dir
