@@ -24,6 +24,8 @@ func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 	dev := "/llmos dev"
 	if os.Geteuid() == 0 { // members' tasks do not run as root
 		dev += " --user nobody"
+	} else {
+		dev += " --trust-queue vision"
 	}
 	s.startBackground(bin+dev, "dev")
 	s.waitForOutput(bin+"/llmos nodes", "ready")
@@ -72,8 +74,8 @@ func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 		}
 	}
 	if out := script(`
-LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
-llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
+LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --workdir / --follow -- grep Seccomp: /proc/self/status
+llmos run --queue vision/detection --workdir / --follow -- grep Seccomp: /proc/self/status
 `); !strings.Contains(out, "Seccomp:\t2") || !strings.Contains(out, "Seccomp:\t0") {
 		t.Errorf("the jobs printed %q, want seccomp mode 2 for the member and mode 0 for the administrator", out)
 	}
