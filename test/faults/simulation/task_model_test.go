@@ -40,6 +40,7 @@ type task struct {
 	model        content // what a trainer has loaded or saved last, or what an engine serves
 	saves        uint32
 	hasPublished bool
+	awaitsParts  bool // the program has ended, and the output lacks the parts of other tasks
 
 	isInSite bool
 	site     *site // nil unless the task has rank 0 in a site
@@ -241,7 +242,7 @@ func (t *task) train() {
 	a := t.Assignment
 	switch {
 	case a.Task.Rank > 0:
-		if state.IsTaskTerminal(t.n.c.State().Task(state.TaskID(a.Task.JobId, a.Task.Epoch, 0)).GetState()) {
+		if t.hasFirstRankExited() {
 			t.publishAndExit()
 		}
 	case t.saves > 0 && !t.canSample():
@@ -250,6 +251,21 @@ func (t *task) train() {
 	default:
 		t.save()
 	}
+}
+
+// hasFirstRankExited reports whether the program of rank 0 has ended. Its task may still wait for the parts of an output.
+func (t *task) hasFirstRankExited() bool {
+	c := t.n.c
+	first := c.State().Task(state.TaskID(t.Assignment.Task.JobId, t.Assignment.Task.Epoch, 0))
+	if first == nil {
+		return false
+	}
+	if state.IsTaskTerminal(first.State) {
+		return true
+	}
+	n := c.nodeByID(first.NodeId)
+	i, found := n.findTask(first.Id)
+	return found && n.tasks[i].awaitsParts
 }
 
 // canSample reports whether each service that follows the trainer has loaded or rejected the last save.
@@ -307,6 +323,7 @@ func (t *task) save() {
 func (t *task) publishAndExit() {
 	a := t.Assignment
 	if !t.hasPublished && !t.fetchOutputParts() {
+		t.awaitsParts = true
 		return
 	}
 	if outputs := slices.Concat(a.Outputs, a.OutputParts); len(outputs) > 0 && !t.hasPublished {

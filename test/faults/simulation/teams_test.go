@@ -8,7 +8,7 @@ func (c *cluster) checkOnlyTrustedQueueRunsWithoutIsolation() {
 	const config = `set_scheduler_config {changes_multi_team: true, config {multi_team_off: %t, health_drain_percent: %d}}`
 	c.commitText(config, false, c.promises.hooks.drainPercent)
 	c.promises.progressedAt = c.Now()
-	untrusted := c.users.submitTo(labQueue, "ada", "short", "resources: {cpu: 10m, memory: 1Mi}")
+	untrusted := c.users.submitTo(labQueue+"/a", "ada", "short", "resources: {cpu: 10m, memory: 1Mi}")
 	trusted := c.users.submit("ada", "short", "resources: {cpu: 10m, memory: 1Mi}")
 	c.tickUntil(func() bool { return c.State().Job(trusted).GetEpoch() > 0 })
 	if trusted == "" || untrusted == "" || c.State().Job(trusted).GetEpoch() == 0 || c.State().Job(untrusted).GetEpoch() > 0 {
