@@ -178,7 +178,7 @@ func (vl *validator) checkRole(path string, r *pb.RoleSpec, roles []*pb.RoleSpec
 		vl.addErrorf(path+".stop_signal", "unsupported stop signal %s", quoteInput(r.StopSignal)).Hint("use one of %s", strings.Join(taskconventions.StopSignalNames(), ", "))
 	}
 	if _, valid := taskconventions.ParseUmask(r.Umask); !valid {
-		vl.addErrorf(path+".umask", "invalid umask %s", quoteInput(r.Umask)).Hint("use up to three octal digits, such as 077")
+		_ = vl.addErrorf(path+".umask", "invalid umask %s", quoteInput(r.Umask)).Hint("use up to three octal digits, such as 077")
 	}
 	if r.GraceMs != 0 {
 		vl.checkDurationRange(path+".grace", r.GraceMs, 1, maxGraceMS)
