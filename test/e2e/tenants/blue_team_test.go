@@ -78,7 +78,7 @@ func (c *tenantCluster) createBlueObjects() *blueTeam {
 
 	key, err := bea.api.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Name: blueMarker + "-key", Queue: "blue"})
 	c.Must(err)
-	keyForAll, err := c.admin.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{})
+	keyForAll, err := c.admin.CreateAccessKey(c.Ctx, &pb.CreateAccessKeyRequest{Queue: "/"})
 	c.Must(err)
 	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.Ctx, &pb.ListCredentialsRequest{})
 	c.Must(err)

@@ -41,7 +41,7 @@ func TestPersonalSecretsReachOnlyOwnJobs(t *testing.T) {
 	checkRejected(nil, "there is no queue", "secret", "rm", "~rita/tracker")
 
 	spec := c.shellJobSpec("own", "red", `echo "$KEY."; sleep 3600`)
-	spec.Roles[0].Secrets = []*pb.SecretUse{{Name: "KEY", Secret: "tracker", Env: true}}
+	spec.Roles[0].Secrets = []*pb.SecretUse{{Name: "KEY", Secret: "tracker", Env: true, Show: true}}
 	own := c.submitJob(rita, spec)
 	check(c.waitForLogAs(rita, own, "."), "value-of-rita")
 
