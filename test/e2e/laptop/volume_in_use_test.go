@@ -132,15 +132,20 @@ const lossInterval = 15 * time.Second
 // just before a version gets its copies.
 func (l *laptop) waitForOldestProtectedVersion(t *testing.T, name string) {
 	l.runCLI("volume", "save", name, "--every", lossInterval.String()).checkOutput(0)
-	view := l.getVolume(name)
+	age := func(view *pb.VolumeView) time.Duration { return time.Since(time.UnixMilli(view.ProtectedMs)) }
+	var oldest time.Duration
 	for range 3 {
-		last := view.Volume.Version
-		wait.For(t, "a periodic version", func() bool {
-			view = l.getVolume(name)
-			return view.Volume.Version > last
+		last := l.getVolume(name).ProtectedVersion
+		wait.For(t, "the copies of a periodic version", func() bool {
+			view := l.getVolume(name)
+			if view.ProtectedVersion == last {
+				oldest = age(view)
+			}
+			return view.ProtectedVersion > last
 		})
+		t.Logf("version %d was %s old when the next version got its copies", last, oldest)
 	}
-	t.Logf("version %d is stored, and version %d has its copies", view.Volume.Version, view.ProtectedVersion)
+	wait.For(t, "the end of the interval", func() bool { return age(l.getVolume(name)) >= oldest-time.Second })
 }
 
 func TestTaskSavesItsVolumeAndUserReturnsToThatVersion(t *testing.T) {
