@@ -110,7 +110,7 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 	devLink := startAndReadLink(t, exec.Command(binary, "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", adminDir, "--devices", "8xH100-80GB",
 		"--listen", server, "--agent-listen", fixture.FreeAddr(t), "--gateway", fixture.FreeAddr(t), "--console", fixture.FreeAddr(t)))
 
-	// Most of the test runs as a user whose name differs from the generated user ID.
+	// Most of the test runs as a user whose name differs from the user ID.
 	llmos := func(clientDir string, args ...string) string {
 		cmd := exec.Command(binary, append(args, "--client-dir", clientDir)...)
 		cmd.Stderr = os.Stderr
@@ -120,7 +120,8 @@ func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
-	llmos(userDir, "login", llmos(adminDir, "token", "create", "--for", "alice", "--role", "admin", "--quiet"), "--server", server)
+	llmos(userDir, "login", llmos(adminDir, "token", "create", "--for", "account-7", "--role", "admin", "--quiet"), "--server", server)
+	llmos(adminDir, "user", "role", "account-7", "admin", "--name", "alice")
 	link := startAndReadLink(t, exec.Command(binary, "console", "--listen", fixture.FreeAddr(t), "--client-dir", userDir))
 	f.runBrowserScript(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }

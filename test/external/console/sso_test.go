@@ -60,7 +60,7 @@ func startTeamCluster(t *testing.T, servers int, provider string) *fixture.Clust
 provider: %s
 `, admin, provider))
 	for queue, gpus := range map[string]string{"vision": "4", "language": "3", "speech": "1", "guests": "1", "scratch": "1"} {
-		llmos("run", "--name", "train-"+queue, "--queue", queue, "--gpus", gpus, "--", "sleep", "infinity")
+		llmos("run", "--name", "train-"+queue, "--queue", queue, "--gpus", gpus, "--workdir", "/", "--", "sleep", "infinity")
 	}
 	return c
 }

@@ -107,7 +107,7 @@ export async function checkHeaderCounts(page: Page, home: string): Promise<void>
 export async function checkUserNames(page: Page, home: string, jobID: string): Promise<void> {
   const { user } = (await ask<JobView>(page, `/api/v1/jobs/${jobID}`)).job;
   const name = (await ask<{ names: Record<string, string> }>(page, `/api/v1/users:names?name_ids=${user}`)).names[user];
-  check(name === 'alice' && user.startsWith('u-'), `user ${user} has the name ${name}`);
+  check(name === 'alice' && user === 'account-7', `user ${user} has the name ${name}`);
   for (const path of ['', 'queues', `jobs/${jobID}`]) {
     await page.goto(home + path);
     await page.locator('main').getByText(name ?? '', { exact: true }).first().waitFor();
