@@ -2536,7 +2536,9 @@ type Collect struct {
 	// Temporary artifact versions to delete. A version that has not expired is kept.
 	ExpiredVersions []*ArtifactRef `protobuf:"bytes,960,rep,name=expired_versions,json=expiredVersions,proto3" json:"expired_versions,omitempty"`
 	// The members of job_ids that are deleted to free disk space.
-	LowDiskJobs   []*LowDiskJob `protobuf:"bytes,3700,rep,name=low_disk_jobs,json=lowDiskJobs,proto3" json:"low_disk_jobs,omitempty"`
+	LowDiskJobs []*LowDiskJob `protobuf:"bytes,3700,rep,name=low_disk_jobs,json=lowDiskJobs,proto3" json:"low_disk_jobs,omitempty"`
+	// Copies to delete to free disk space. A copy is kept unless another node in service has the content.
+	LowDiskCopies []*LowDiskCopy `protobuf:"bytes,3701,rep,name=low_disk_copies,json=lowDiskCopies,proto3" json:"low_disk_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2641,6 +2643,66 @@ func (x *Collect) GetLowDiskJobs() []*LowDiskJob {
 	return nil
 }
 
+func (x *Collect) GetLowDiskCopies() []*LowDiskCopy {
+	if x != nil {
+		return x.LowDiskCopies
+	}
+	return nil
+}
+
+// LowDiskCopy is a copy of a checkpoint or an artifact version on a node that lacks disk space.
+type LowDiskCopy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Content       *Checkpoint            `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"` // Has only the fields that identify the content; see Holding.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LowDiskCopy) Reset() {
+	*x = LowDiskCopy{}
+	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LowDiskCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LowDiskCopy) ProtoMessage() {}
+
+func (x *LowDiskCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LowDiskCopy.ProtoReflect.Descriptor instead.
+func (*LowDiskCopy) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *LowDiskCopy) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *LowDiskCopy) GetContent() *Checkpoint {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
 // LowDiskJob is a finished job whose results are on a node that lacks disk space.
 type LowDiskJob struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2652,7 +2714,7 @@ type LowDiskJob struct {
 
 func (x *LowDiskJob) Reset() {
 	*x = LowDiskJob{}
-	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	mi := &file_llmos_v1_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2726,7 @@ func (x *LowDiskJob) String() string {
 func (*LowDiskJob) ProtoMessage() {}
 
 func (x *LowDiskJob) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[22]
+	mi := &file_llmos_v1_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2739,7 @@ func (x *LowDiskJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LowDiskJob.ProtoReflect.Descriptor instead.
 func (*LowDiskJob) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LowDiskJob) GetJobId() string {
@@ -2707,7 +2769,7 @@ type DeleteJobs struct {
 
 func (x *DeleteJobs) Reset() {
 	*x = DeleteJobs{}
-	mi := &file_llmos_v1_command_proto_msgTypes[23]
+	mi := &file_llmos_v1_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2781,7 @@ func (x *DeleteJobs) String() string {
 func (*DeleteJobs) ProtoMessage() {}
 
 func (x *DeleteJobs) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[23]
+	mi := &file_llmos_v1_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2794,7 @@ func (x *DeleteJobs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobs.ProtoReflect.Descriptor instead.
 func (*DeleteJobs) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteJobs) GetJobs() []*DeletedJob {
@@ -2764,7 +2826,7 @@ type SetQueues struct {
 
 func (x *SetQueues) Reset() {
 	*x = SetQueues{}
-	mi := &file_llmos_v1_command_proto_msgTypes[24]
+	mi := &file_llmos_v1_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2776,7 +2838,7 @@ func (x *SetQueues) String() string {
 func (*SetQueues) ProtoMessage() {}
 
 func (x *SetQueues) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[24]
+	mi := &file_llmos_v1_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2789,7 +2851,7 @@ func (x *SetQueues) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueues.ProtoReflect.Descriptor instead.
 func (*SetQueues) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetQueues) GetQueues() []*Queue {
@@ -2827,7 +2889,7 @@ type SetSchedulerConfig struct {
 
 func (x *SetSchedulerConfig) Reset() {
 	*x = SetSchedulerConfig{}
-	mi := &file_llmos_v1_command_proto_msgTypes[25]
+	mi := &file_llmos_v1_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2839,7 +2901,7 @@ func (x *SetSchedulerConfig) String() string {
 func (*SetSchedulerConfig) ProtoMessage() {}
 
 func (x *SetSchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[25]
+	mi := &file_llmos_v1_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2852,7 +2914,7 @@ func (x *SetSchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SetSchedulerConfig) GetConfig() *SchedulerConfig {
@@ -2886,7 +2948,7 @@ type CreateReservation struct {
 
 func (x *CreateReservation) Reset() {
 	*x = CreateReservation{}
-	mi := &file_llmos_v1_command_proto_msgTypes[26]
+	mi := &file_llmos_v1_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +2960,7 @@ func (x *CreateReservation) String() string {
 func (*CreateReservation) ProtoMessage() {}
 
 func (x *CreateReservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[26]
+	mi := &file_llmos_v1_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +2973,7 @@ func (x *CreateReservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservation.ProtoReflect.Descriptor instead.
 func (*CreateReservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CreateReservation) GetReservation() *Reservation {
@@ -2932,7 +2994,7 @@ type RemoveReservation struct {
 
 func (x *RemoveReservation) Reset() {
 	*x = RemoveReservation{}
-	mi := &file_llmos_v1_command_proto_msgTypes[27]
+	mi := &file_llmos_v1_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3006,7 @@ func (x *RemoveReservation) String() string {
 func (*RemoveReservation) ProtoMessage() {}
 
 func (x *RemoveReservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[27]
+	mi := &file_llmos_v1_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3019,7 @@ func (x *RemoveReservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservation.ProtoReflect.Descriptor instead.
 func (*RemoveReservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RemoveReservation) GetName() string {
@@ -2986,7 +3048,7 @@ type FireCron struct {
 
 func (x *FireCron) Reset() {
 	*x = FireCron{}
-	mi := &file_llmos_v1_command_proto_msgTypes[28]
+	mi := &file_llmos_v1_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3060,7 @@ func (x *FireCron) String() string {
 func (*FireCron) ProtoMessage() {}
 
 func (x *FireCron) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[28]
+	mi := &file_llmos_v1_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3073,7 @@ func (x *FireCron) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FireCron.ProtoReflect.Descriptor instead.
 func (*FireCron) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FireCron) GetJobId() string {
@@ -3040,7 +3102,7 @@ type DrainNode struct {
 
 func (x *DrainNode) Reset() {
 	*x = DrainNode{}
-	mi := &file_llmos_v1_command_proto_msgTypes[29]
+	mi := &file_llmos_v1_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3114,7 @@ func (x *DrainNode) String() string {
 func (*DrainNode) ProtoMessage() {}
 
 func (x *DrainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[29]
+	mi := &file_llmos_v1_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3127,7 @@ func (x *DrainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNode.ProtoReflect.Descriptor instead.
 func (*DrainNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DrainNode) GetNodeId() string {
@@ -3100,7 +3162,7 @@ type LapseClaims struct {
 
 func (x *LapseClaims) Reset() {
 	*x = LapseClaims{}
-	mi := &file_llmos_v1_command_proto_msgTypes[30]
+	mi := &file_llmos_v1_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3112,7 +3174,7 @@ func (x *LapseClaims) String() string {
 func (*LapseClaims) ProtoMessage() {}
 
 func (x *LapseClaims) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[30]
+	mi := &file_llmos_v1_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3125,7 +3187,7 @@ func (x *LapseClaims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LapseClaims.ProtoReflect.Descriptor instead.
 func (*LapseClaims) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LapseClaims) GetJobIds() []string {
@@ -3152,7 +3214,7 @@ type RegisterCheckpoint struct {
 
 func (x *RegisterCheckpoint) Reset() {
 	*x = RegisterCheckpoint{}
-	mi := &file_llmos_v1_command_proto_msgTypes[31]
+	mi := &file_llmos_v1_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3226,7 @@ func (x *RegisterCheckpoint) String() string {
 func (*RegisterCheckpoint) ProtoMessage() {}
 
 func (x *RegisterCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[31]
+	mi := &file_llmos_v1_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3239,7 @@ func (x *RegisterCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterCheckpoint.ProtoReflect.Descriptor instead.
 func (*RegisterCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RegisterCheckpoint) GetNodeId() string {
@@ -3213,7 +3275,7 @@ type LoseCheckpoint struct {
 
 func (x *LoseCheckpoint) Reset() {
 	*x = LoseCheckpoint{}
-	mi := &file_llmos_v1_command_proto_msgTypes[32]
+	mi := &file_llmos_v1_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3225,7 +3287,7 @@ func (x *LoseCheckpoint) String() string {
 func (*LoseCheckpoint) ProtoMessage() {}
 
 func (x *LoseCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[32]
+	mi := &file_llmos_v1_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3238,7 +3300,7 @@ func (x *LoseCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoseCheckpoint.ProtoReflect.Descriptor instead.
 func (*LoseCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LoseCheckpoint) GetNodeId() string {
@@ -3275,7 +3337,7 @@ type PruneCheckpoints struct {
 
 func (x *PruneCheckpoints) Reset() {
 	*x = PruneCheckpoints{}
-	mi := &file_llmos_v1_command_proto_msgTypes[33]
+	mi := &file_llmos_v1_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3349,7 @@ func (x *PruneCheckpoints) String() string {
 func (*PruneCheckpoints) ProtoMessage() {}
 
 func (x *PruneCheckpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[33]
+	mi := &file_llmos_v1_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3362,7 @@ func (x *PruneCheckpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneCheckpoints.ProtoReflect.Descriptor instead.
 func (*PruneCheckpoints) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PruneCheckpoints) GetJobId() string {
@@ -3330,7 +3392,7 @@ type KeepLogs struct {
 
 func (x *KeepLogs) Reset() {
 	*x = KeepLogs{}
-	mi := &file_llmos_v1_command_proto_msgTypes[34]
+	mi := &file_llmos_v1_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3342,7 +3404,7 @@ func (x *KeepLogs) String() string {
 func (*KeepLogs) ProtoMessage() {}
 
 func (x *KeepLogs) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[34]
+	mi := &file_llmos_v1_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3355,7 +3417,7 @@ func (x *KeepLogs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepLogs.ProtoReflect.Descriptor instead.
 func (*KeepLogs) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KeepLogs) GetJobId() string {
@@ -3383,7 +3445,7 @@ type VerifyHash struct {
 
 func (x *VerifyHash) Reset() {
 	*x = VerifyHash{}
-	mi := &file_llmos_v1_command_proto_msgTypes[35]
+	mi := &file_llmos_v1_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3395,7 +3457,7 @@ func (x *VerifyHash) String() string {
 func (*VerifyHash) ProtoMessage() {}
 
 func (x *VerifyHash) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[35]
+	mi := &file_llmos_v1_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3408,7 +3470,7 @@ func (x *VerifyHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyHash.ProtoReflect.Descriptor instead.
 func (*VerifyHash) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *VerifyHash) GetIndex() uint64 {
@@ -3452,7 +3514,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_llmos_v1_command_proto_msgTypes[36]
+	mi := &file_llmos_v1_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3526,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[36]
+	mi := &file_llmos_v1_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3539,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Result) GetIndex() uint64 {
@@ -3582,7 +3644,7 @@ type GangResult struct {
 
 func (x *GangResult) Reset() {
 	*x = GangResult{}
-	mi := &file_llmos_v1_command_proto_msgTypes[37]
+	mi := &file_llmos_v1_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3656,7 @@ func (x *GangResult) String() string {
 func (*GangResult) ProtoMessage() {}
 
 func (x *GangResult) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[37]
+	mi := &file_llmos_v1_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3669,7 @@ func (x *GangResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GangResult.ProtoReflect.Descriptor instead.
 func (*GangResult) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GangResult) GetJobId() string {
@@ -3638,7 +3700,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_llmos_v1_command_proto_msgTypes[38]
+	mi := &file_llmos_v1_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +3712,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[38]
+	mi := &file_llmos_v1_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +3725,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SnapshotHeader) GetVersion() uint32 {
@@ -3745,7 +3807,7 @@ type SnapshotRecord struct {
 
 func (x *SnapshotRecord) Reset() {
 	*x = SnapshotRecord{}
-	mi := &file_llmos_v1_command_proto_msgTypes[39]
+	mi := &file_llmos_v1_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3819,7 @@ func (x *SnapshotRecord) String() string {
 func (*SnapshotRecord) ProtoMessage() {}
 
 func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[39]
+	mi := &file_llmos_v1_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3832,7 @@ func (x *SnapshotRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRecord.ProtoReflect.Descriptor instead.
 func (*SnapshotRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SnapshotRecord) GetRecord() isSnapshotRecord_Record {
@@ -4277,7 +4339,7 @@ type NameSequence struct {
 
 func (x *NameSequence) Reset() {
 	*x = NameSequence{}
-	mi := &file_llmos_v1_command_proto_msgTypes[40]
+	mi := &file_llmos_v1_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4351,7 @@ func (x *NameSequence) String() string {
 func (*NameSequence) ProtoMessage() {}
 
 func (x *NameSequence) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[40]
+	mi := &file_llmos_v1_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4364,7 @@ func (x *NameSequence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameSequence.ProtoReflect.Descriptor instead.
 func (*NameSequence) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NameSequence) GetName() string {
@@ -4330,7 +4392,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_llmos_v1_command_proto_msgTypes[41]
+	mi := &file_llmos_v1_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4342,7 +4404,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_command_proto_msgTypes[41]
+	mi := &file_llmos_v1_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4355,7 +4417,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_command_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SnapshotTrailer) GetRecords() uint64 {
@@ -4582,7 +4644,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04role\x18\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x1b\n" +
 	"\tmember_id\x18\x04 \x01(\tR\bmemberId\x12$\n" +
 	"\n" +
-	"key_sha256\x18\xb5\x04 \x01(\fB\x04\xc0\xf3\x18\x06R\tkeySha256\"\xfe\x03\n" +
+	"key_sha256\x18\xb5\x04 \x01(\fB\x04\xc0\xf3\x18\x06R\tkeySha256\"\xc4\x04\n" +
 	"\aCollect\x125\n" +
 	"\x17jobs_finished_before_ms\x18\x01 \x01(\x03R\x14jobsFinishedBeforeMs\x12,\n" +
 	"\x12requests_before_ms\x18\x02 \x01(\x03R\x10requestsBeforeMs\x127\n" +
@@ -4593,7 +4655,11 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\ajob_ids\x18\xaa\x01 \x03(\tB\x04\xc0\xf3\x18\x06R\x06jobIds\x12*\n" +
 	"\rrequests_most\x18\xc0\x02 \x01(\x05B\x04\xc0\xf3\x18\x06R\frequestsMost\x12G\n" +
 	"\x10expired_versions\x18\xc0\a \x03(\v2\x15.llmos.v1.ArtifactRefB\x04\xc0\xf3\x18\aR\x0fexpiredVersions\x12?\n" +
-	"\rlow_disk_jobs\x18\xf4\x1c \x03(\v2\x14.llmos.v1.LowDiskJobB\x04\xc0\xf3\x18\vR\vlowDiskJobs\"<\n" +
+	"\rlow_disk_jobs\x18\xf4\x1c \x03(\v2\x14.llmos.v1.LowDiskJobB\x04\xc0\xf3\x18\vR\vlowDiskJobs\x12D\n" +
+	"\x0flow_disk_copies\x18\xf5\x1c \x03(\v2\x15.llmos.v1.LowDiskCopyB\x04\xc0\xf3\x18\vR\rlowDiskCopies\"V\n" +
+	"\vLowDiskCopy\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
+	"\acontent\x18\x02 \x01(\v2\x14.llmos.v1.CheckpointR\acontent\"<\n" +
 	"\n" +
 	"LowDiskJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x17\n" +
@@ -4738,7 +4804,7 @@ func file_llmos_v1_command_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_command_proto_rawDescData
 }
 
-var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_llmos_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_llmos_v1_command_proto_goTypes = []any{
 	(*Entry)(nil),                // 0: llmos.v1.Entry
 	(*Command)(nil),              // 1: llmos.v1.Command
@@ -4762,106 +4828,107 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*CreateToken)(nil),          // 19: llmos.v1.CreateToken
 	(*ConsumeToken)(nil),         // 20: llmos.v1.ConsumeToken
 	(*Collect)(nil),              // 21: llmos.v1.Collect
-	(*LowDiskJob)(nil),           // 22: llmos.v1.LowDiskJob
-	(*DeleteJobs)(nil),           // 23: llmos.v1.DeleteJobs
-	(*SetQueues)(nil),            // 24: llmos.v1.SetQueues
-	(*SetSchedulerConfig)(nil),   // 25: llmos.v1.SetSchedulerConfig
-	(*CreateReservation)(nil),    // 26: llmos.v1.CreateReservation
-	(*RemoveReservation)(nil),    // 27: llmos.v1.RemoveReservation
-	(*FireCron)(nil),             // 28: llmos.v1.FireCron
-	(*DrainNode)(nil),            // 29: llmos.v1.DrainNode
-	(*LapseClaims)(nil),          // 30: llmos.v1.LapseClaims
-	(*RegisterCheckpoint)(nil),   // 31: llmos.v1.RegisterCheckpoint
-	(*LoseCheckpoint)(nil),       // 32: llmos.v1.LoseCheckpoint
-	(*PruneCheckpoints)(nil),     // 33: llmos.v1.PruneCheckpoints
-	(*KeepLogs)(nil),             // 34: llmos.v1.KeepLogs
-	(*VerifyHash)(nil),           // 35: llmos.v1.VerifyHash
-	(*Result)(nil),               // 36: llmos.v1.Result
-	(*GangResult)(nil),           // 37: llmos.v1.GangResult
-	(*SnapshotHeader)(nil),       // 38: llmos.v1.SnapshotHeader
-	(*SnapshotRecord)(nil),       // 39: llmos.v1.SnapshotRecord
-	(*NameSequence)(nil),         // 40: llmos.v1.NameSequence
-	(*SnapshotTrailer)(nil),      // 41: llmos.v1.SnapshotTrailer
-	(*PublishArtifact)(nil),      // 42: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),         // 43: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),       // 44: llmos.v1.ChangeArtifact
-	(*RemoveArtifact)(nil),       // 45: llmos.v1.RemoveArtifact
-	(*ChangeReplicas)(nil),       // 46: llmos.v1.ChangeReplicas
-	(*ScaleService)(nil),         // 47: llmos.v1.ScaleService
-	(*CreateAccessKey)(nil),      // 48: llmos.v1.CreateAccessKey
-	(*RemoveAccessKey)(nil),      // 49: llmos.v1.RemoveAccessKey
-	(*ChargeTokens)(nil),         // 50: llmos.v1.ChargeTokens
-	(*ChangeAccess)(nil),         // 51: llmos.v1.ChangeAccess
-	(*ChangeSecrets)(nil),        // 52: llmos.v1.ChangeSecrets
-	(*GiveJob)(nil),              // 53: llmos.v1.GiveJob
-	(*Remark)(nil),               // 54: llmos.v1.Remark
-	(*RecordUpload)(nil),         // 55: llmos.v1.RecordUpload
-	(*ChangeAdapterNames)(nil),   // 56: llmos.v1.ChangeAdapterNames
-	(*ChangeDestination)(nil),    // 57: llmos.v1.ChangeDestination
-	(*ChangeNotifySettings)(nil), // 58: llmos.v1.ChangeNotifySettings
-	(*RecordDeliveries)(nil),     // 59: llmos.v1.RecordDeliveries
-	(*ChangeWeights)(nil),        // 60: llmos.v1.ChangeWeights
-	(*ChangePool)(nil),           // 61: llmos.v1.ChangePool
-	(*ChargeGpuMeters)(nil),      // 62: llmos.v1.ChargeGpuMeters
-	(*ReportIdleGpus)(nil),       // 63: llmos.v1.ReportIdleGpus
-	(*ChangeVolume)(nil),         // 64: llmos.v1.ChangeVolume
-	(*ReportVolume)(nil),         // 65: llmos.v1.ReportVolume
-	(*ChangeSite)(nil),           // 66: llmos.v1.ChangeSite
-	(*AdvanceRun)(nil),           // 67: llmos.v1.AdvanceRun
-	(*Caller)(nil),               // 68: llmos.v1.Caller
-	(*JobChange)(nil),            // 69: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 70: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 71: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 72: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 73: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 74: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 75: llmos.v1.Node
-	(NodeState)(0),               // 76: llmos.v1.NodeState
-	(EvictionKind)(0),            // 77: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 78: llmos.v1.Claim
-	(*AccessKey)(nil),            // 79: llmos.v1.AccessKey
-	(*DeviceGrant)(nil),          // 80: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 81: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 82: llmos.v1.FoundImage
-	(EndKind)(0),                 // 83: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 84: llmos.v1.MetricSummary
-	(*WeightsReport)(nil),        // 85: llmos.v1.WeightsReport
-	(*GpuMeter)(nil),             // 86: llmos.v1.GpuMeter
-	(*TaskNetwork)(nil),          // 87: llmos.v1.TaskNetwork
-	(*JoinToken)(nil),            // 88: llmos.v1.JoinToken
-	(MemberRole)(0),              // 89: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 90: llmos.v1.ArtifactRef
-	(*DeletedJob)(nil),           // 91: llmos.v1.DeletedJob
-	(*Queue)(nil),                // 92: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 93: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 94: llmos.v1.Reservation
-	(*Drain)(nil),                // 95: llmos.v1.Drain
-	(*Checkpoint)(nil),           // 96: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),          // 97: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 98: llmos.v1.Fault
-	(*JobDeletion)(nil),          // 99: llmos.v1.JobDeletion
-	(*Job)(nil),                  // 100: llmos.v1.Job
-	(*Attempt)(nil),              // 101: llmos.v1.Attempt
-	(*Task)(nil),                 // 102: llmos.v1.Task
-	(*NodeAccount)(nil),          // 103: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 104: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 105: llmos.v1.RequestRecord
-	(*Event)(nil),                // 106: llmos.v1.Event
-	(*UsageDay)(nil),             // 107: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 108: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 109: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 110: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 111: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 112: llmos.v1.Secret
-	(*Enrollment)(nil),           // 113: llmos.v1.Enrollment
-	(*Destination)(nil),          // 114: llmos.v1.Destination
-	(*Notification)(nil),         // 115: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 116: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 117: llmos.v1.Pool
-	(*PoolHost)(nil),             // 118: llmos.v1.PoolHost
-	(*Volume)(nil),               // 119: llmos.v1.Volume
-	(*SiteRun)(nil),              // 120: llmos.v1.SiteRun
-	(*RemovedVolume)(nil),        // 121: llmos.v1.RemovedVolume
+	(*LowDiskCopy)(nil),          // 22: llmos.v1.LowDiskCopy
+	(*LowDiskJob)(nil),           // 23: llmos.v1.LowDiskJob
+	(*DeleteJobs)(nil),           // 24: llmos.v1.DeleteJobs
+	(*SetQueues)(nil),            // 25: llmos.v1.SetQueues
+	(*SetSchedulerConfig)(nil),   // 26: llmos.v1.SetSchedulerConfig
+	(*CreateReservation)(nil),    // 27: llmos.v1.CreateReservation
+	(*RemoveReservation)(nil),    // 28: llmos.v1.RemoveReservation
+	(*FireCron)(nil),             // 29: llmos.v1.FireCron
+	(*DrainNode)(nil),            // 30: llmos.v1.DrainNode
+	(*LapseClaims)(nil),          // 31: llmos.v1.LapseClaims
+	(*RegisterCheckpoint)(nil),   // 32: llmos.v1.RegisterCheckpoint
+	(*LoseCheckpoint)(nil),       // 33: llmos.v1.LoseCheckpoint
+	(*PruneCheckpoints)(nil),     // 34: llmos.v1.PruneCheckpoints
+	(*KeepLogs)(nil),             // 35: llmos.v1.KeepLogs
+	(*VerifyHash)(nil),           // 36: llmos.v1.VerifyHash
+	(*Result)(nil),               // 37: llmos.v1.Result
+	(*GangResult)(nil),           // 38: llmos.v1.GangResult
+	(*SnapshotHeader)(nil),       // 39: llmos.v1.SnapshotHeader
+	(*SnapshotRecord)(nil),       // 40: llmos.v1.SnapshotRecord
+	(*NameSequence)(nil),         // 41: llmos.v1.NameSequence
+	(*SnapshotTrailer)(nil),      // 42: llmos.v1.SnapshotTrailer
+	(*PublishArtifact)(nil),      // 43: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),         // 44: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),       // 45: llmos.v1.ChangeArtifact
+	(*RemoveArtifact)(nil),       // 46: llmos.v1.RemoveArtifact
+	(*ChangeReplicas)(nil),       // 47: llmos.v1.ChangeReplicas
+	(*ScaleService)(nil),         // 48: llmos.v1.ScaleService
+	(*CreateAccessKey)(nil),      // 49: llmos.v1.CreateAccessKey
+	(*RemoveAccessKey)(nil),      // 50: llmos.v1.RemoveAccessKey
+	(*ChargeTokens)(nil),         // 51: llmos.v1.ChargeTokens
+	(*ChangeAccess)(nil),         // 52: llmos.v1.ChangeAccess
+	(*ChangeSecrets)(nil),        // 53: llmos.v1.ChangeSecrets
+	(*GiveJob)(nil),              // 54: llmos.v1.GiveJob
+	(*Remark)(nil),               // 55: llmos.v1.Remark
+	(*RecordUpload)(nil),         // 56: llmos.v1.RecordUpload
+	(*ChangeAdapterNames)(nil),   // 57: llmos.v1.ChangeAdapterNames
+	(*ChangeDestination)(nil),    // 58: llmos.v1.ChangeDestination
+	(*ChangeNotifySettings)(nil), // 59: llmos.v1.ChangeNotifySettings
+	(*RecordDeliveries)(nil),     // 60: llmos.v1.RecordDeliveries
+	(*ChangeWeights)(nil),        // 61: llmos.v1.ChangeWeights
+	(*ChangePool)(nil),           // 62: llmos.v1.ChangePool
+	(*ChargeGpuMeters)(nil),      // 63: llmos.v1.ChargeGpuMeters
+	(*ReportIdleGpus)(nil),       // 64: llmos.v1.ReportIdleGpus
+	(*ChangeVolume)(nil),         // 65: llmos.v1.ChangeVolume
+	(*ReportVolume)(nil),         // 66: llmos.v1.ReportVolume
+	(*ChangeSite)(nil),           // 67: llmos.v1.ChangeSite
+	(*AdvanceRun)(nil),           // 68: llmos.v1.AdvanceRun
+	(*Caller)(nil),               // 69: llmos.v1.Caller
+	(*JobChange)(nil),            // 70: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 71: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 72: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 73: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 74: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 75: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 76: llmos.v1.Node
+	(NodeState)(0),               // 77: llmos.v1.NodeState
+	(EvictionKind)(0),            // 78: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 79: llmos.v1.Claim
+	(*AccessKey)(nil),            // 80: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 81: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 82: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 83: llmos.v1.FoundImage
+	(EndKind)(0),                 // 84: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 85: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 86: llmos.v1.WeightsReport
+	(*GpuMeter)(nil),             // 87: llmos.v1.GpuMeter
+	(*TaskNetwork)(nil),          // 88: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 89: llmos.v1.JoinToken
+	(MemberRole)(0),              // 90: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 91: llmos.v1.ArtifactRef
+	(*Checkpoint)(nil),           // 92: llmos.v1.Checkpoint
+	(*DeletedJob)(nil),           // 93: llmos.v1.DeletedJob
+	(*Queue)(nil),                // 94: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 95: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 96: llmos.v1.Reservation
+	(*Drain)(nil),                // 97: llmos.v1.Drain
+	(*ResumePoint)(nil),          // 98: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 99: llmos.v1.Fault
+	(*JobDeletion)(nil),          // 100: llmos.v1.JobDeletion
+	(*Job)(nil),                  // 101: llmos.v1.Job
+	(*Attempt)(nil),              // 102: llmos.v1.Attempt
+	(*Task)(nil),                 // 103: llmos.v1.Task
+	(*NodeAccount)(nil),          // 104: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 105: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 106: llmos.v1.RequestRecord
+	(*Event)(nil),                // 107: llmos.v1.Event
+	(*UsageDay)(nil),             // 108: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 109: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 110: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 111: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 112: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 113: llmos.v1.Secret
+	(*Enrollment)(nil),           // 114: llmos.v1.Enrollment
+	(*Destination)(nil),          // 115: llmos.v1.Destination
+	(*Notification)(nil),         // 116: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 117: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 118: llmos.v1.Pool
+	(*PoolHost)(nil),             // 119: llmos.v1.PoolHost
+	(*Volume)(nil),               // 120: llmos.v1.Volume
+	(*SiteRun)(nil),              // 121: llmos.v1.SiteRun
+	(*RemovedVolume)(nil),        // 122: llmos.v1.RemovedVolume
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4876,129 +4943,131 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	19,  // 9: llmos.v1.Command.create_token:type_name -> llmos.v1.CreateToken
 	20,  // 10: llmos.v1.Command.consume_token:type_name -> llmos.v1.ConsumeToken
 	21,  // 11: llmos.v1.Command.collect:type_name -> llmos.v1.Collect
-	35,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
+	36,  // 12: llmos.v1.Command.verify_hash:type_name -> llmos.v1.VerifyHash
 	10,  // 13: llmos.v1.Command.remove_node:type_name -> llmos.v1.RemoveNode
-	24,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
-	25,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
-	26,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
-	27,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
-	28,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
-	29,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
-	30,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
-	31,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
-	32,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
-	33,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
-	34,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
-	42,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
-	43,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
-	44,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
-	45,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
-	46,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
-	47,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
-	48,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
-	49,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
-	50,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
+	25,  // 14: llmos.v1.Command.set_queues:type_name -> llmos.v1.SetQueues
+	26,  // 15: llmos.v1.Command.set_scheduler_config:type_name -> llmos.v1.SetSchedulerConfig
+	27,  // 16: llmos.v1.Command.create_reservation:type_name -> llmos.v1.CreateReservation
+	28,  // 17: llmos.v1.Command.remove_reservation:type_name -> llmos.v1.RemoveReservation
+	29,  // 18: llmos.v1.Command.fire_cron:type_name -> llmos.v1.FireCron
+	30,  // 19: llmos.v1.Command.drain_node:type_name -> llmos.v1.DrainNode
+	31,  // 20: llmos.v1.Command.lapse_claims:type_name -> llmos.v1.LapseClaims
+	32,  // 21: llmos.v1.Command.register_checkpoint:type_name -> llmos.v1.RegisterCheckpoint
+	33,  // 22: llmos.v1.Command.lose_checkpoint:type_name -> llmos.v1.LoseCheckpoint
+	34,  // 23: llmos.v1.Command.prune_checkpoints:type_name -> llmos.v1.PruneCheckpoints
+	35,  // 24: llmos.v1.Command.keep_logs:type_name -> llmos.v1.KeepLogs
+	43,  // 25: llmos.v1.Command.publish_artifact:type_name -> llmos.v1.PublishArtifact
+	44,  // 26: llmos.v1.Command.hold_artifact:type_name -> llmos.v1.HoldArtifact
+	45,  // 27: llmos.v1.Command.change_artifact:type_name -> llmos.v1.ChangeArtifact
+	46,  // 28: llmos.v1.Command.remove_artifact:type_name -> llmos.v1.RemoveArtifact
+	47,  // 29: llmos.v1.Command.change_replicas:type_name -> llmos.v1.ChangeReplicas
+	48,  // 30: llmos.v1.Command.scale_service:type_name -> llmos.v1.ScaleService
+	49,  // 31: llmos.v1.Command.create_access_key:type_name -> llmos.v1.CreateAccessKey
+	50,  // 32: llmos.v1.Command.remove_access_key:type_name -> llmos.v1.RemoveAccessKey
+	51,  // 33: llmos.v1.Command.charge_tokens:type_name -> llmos.v1.ChargeTokens
 	5,   // 34: llmos.v1.Command.raise_version:type_name -> llmos.v1.RaiseVersion
 	4,   // 35: llmos.v1.Command.change_cluster:type_name -> llmos.v1.ChangeCluster
-	51,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
-	52,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
-	53,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
+	52,  // 36: llmos.v1.Command.change_access:type_name -> llmos.v1.ChangeAccess
+	53,  // 37: llmos.v1.Command.change_secrets:type_name -> llmos.v1.ChangeSecrets
+	54,  // 38: llmos.v1.Command.give_job:type_name -> llmos.v1.GiveJob
 	2,   // 39: llmos.v1.Command.change_job:type_name -> llmos.v1.ChangeJob
-	54,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
-	55,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
-	56,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
-	57,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
-	58,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
-	59,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
-	60,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
-	61,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
-	62,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
-	63,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
-	64,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
-	65,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
-	66,  // 52: llmos.v1.Command.change_site:type_name -> llmos.v1.ChangeSite
-	67,  // 53: llmos.v1.Command.advance_run:type_name -> llmos.v1.AdvanceRun
-	23,  // 54: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
-	68,  // 55: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	69,  // 56: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	70,  // 57: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	71,  // 58: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	72,  // 59: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	73,  // 60: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	74,  // 61: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	75,  // 62: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	76,  // 63: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	55,  // 40: llmos.v1.Command.remark:type_name -> llmos.v1.Remark
+	56,  // 41: llmos.v1.Command.record_upload:type_name -> llmos.v1.RecordUpload
+	57,  // 42: llmos.v1.Command.change_adapter_names:type_name -> llmos.v1.ChangeAdapterNames
+	58,  // 43: llmos.v1.Command.change_destination:type_name -> llmos.v1.ChangeDestination
+	59,  // 44: llmos.v1.Command.change_notify_settings:type_name -> llmos.v1.ChangeNotifySettings
+	60,  // 45: llmos.v1.Command.record_deliveries:type_name -> llmos.v1.RecordDeliveries
+	61,  // 46: llmos.v1.Command.change_weights:type_name -> llmos.v1.ChangeWeights
+	62,  // 47: llmos.v1.Command.change_pool:type_name -> llmos.v1.ChangePool
+	63,  // 48: llmos.v1.Command.charge_gpu_meters:type_name -> llmos.v1.ChargeGpuMeters
+	64,  // 49: llmos.v1.Command.report_idle_gpus:type_name -> llmos.v1.ReportIdleGpus
+	65,  // 50: llmos.v1.Command.change_volume:type_name -> llmos.v1.ChangeVolume
+	66,  // 51: llmos.v1.Command.report_volume:type_name -> llmos.v1.ReportVolume
+	67,  // 52: llmos.v1.Command.change_site:type_name -> llmos.v1.ChangeSite
+	68,  // 53: llmos.v1.Command.advance_run:type_name -> llmos.v1.AdvanceRun
+	24,  // 54: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
+	69,  // 55: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	70,  // 56: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	71,  // 57: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	72,  // 58: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	73,  // 59: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	74,  // 60: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	75,  // 61: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	76,  // 62: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	77,  // 63: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
 	14,  // 64: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
 	12,  // 65: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
 	13,  // 66: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	77,  // 67: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	78,  // 68: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	78,  // 67: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	79,  // 68: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
 	15,  // 69: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
 	14,  // 70: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
-	79,  // 71: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
-	80,  // 72: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	80,  // 71: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	81,  // 72: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
 	17,  // 73: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	81,  // 74: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	82,  // 75: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	83,  // 76: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	84,  // 77: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	85,  // 78: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
-	86,  // 79: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	87,  // 80: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
-	88,  // 81: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	89,  // 82: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	90,  // 83: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	22,  // 84: llmos.v1.Collect.low_disk_jobs:type_name -> llmos.v1.LowDiskJob
-	91,  // 85: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
-	92,  // 86: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	93,  // 87: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	94,  // 88: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	95,  // 89: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	96,  // 90: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	96,  // 91: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	97,  // 92: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	98,  // 93: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	37,  // 94: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	98,  // 95: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	99,  // 96: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
-	98,  // 97: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	70,  // 98: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	100, // 99: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	101, // 100: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	102, // 101: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	75,  // 102: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	103, // 103: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	104, // 104: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	92,  // 105: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	88,  // 106: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	105, // 107: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	106, // 108: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	40,  // 109: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	107, // 110: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	94,  // 111: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	93,  // 112: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	96,  // 113: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	108, // 114: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	109, // 115: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	79,  // 116: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	110, // 117: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	111, // 118: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	112, // 119: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	113, // 120: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	114, // 121: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	115, // 122: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	116, // 123: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	117, // 124: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	118, // 125: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	119, // 126: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
-	120, // 127: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
-	91,  // 128: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
-	121, // 129: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
-	130, // [130:130] is the sub-list for method output_type
-	130, // [130:130] is the sub-list for method input_type
-	130, // [130:130] is the sub-list for extension type_name
-	130, // [130:130] is the sub-list for extension extendee
-	0,   // [0:130] is the sub-list for field type_name
+	82,  // 74: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	83,  // 75: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	84,  // 76: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	85,  // 77: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	86,  // 78: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	87,  // 79: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
+	88,  // 80: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	89,  // 81: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	90,  // 82: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	91,  // 83: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	23,  // 84: llmos.v1.Collect.low_disk_jobs:type_name -> llmos.v1.LowDiskJob
+	22,  // 85: llmos.v1.Collect.low_disk_copies:type_name -> llmos.v1.LowDiskCopy
+	92,  // 86: llmos.v1.LowDiskCopy.content:type_name -> llmos.v1.Checkpoint
+	93,  // 87: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
+	94,  // 88: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	95,  // 89: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	96,  // 90: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	97,  // 91: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	92,  // 92: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	92,  // 93: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	98,  // 94: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	99,  // 95: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	38,  // 96: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	99,  // 97: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	100, // 98: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
+	99,  // 99: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	71,  // 100: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	101, // 101: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	102, // 102: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	103, // 103: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	76,  // 104: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	104, // 105: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	105, // 106: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	94,  // 107: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	89,  // 108: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	106, // 109: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	107, // 110: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	41,  // 111: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	108, // 112: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	96,  // 113: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	95,  // 114: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	92,  // 115: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	109, // 116: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	110, // 117: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	80,  // 118: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	111, // 119: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	112, // 120: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	113, // 121: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	114, // 122: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	115, // 123: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	116, // 124: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	117, // 125: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	118, // 126: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	119, // 127: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	120, // 128: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
+	121, // 129: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
+	93,  // 130: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
+	122, // 131: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
+	132, // [132:132] is the sub-list for method output_type
+	132, // [132:132] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	132, // [132:132] is the sub-list for extension extendee
+	0,   // [0:132] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -5081,7 +5150,7 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_AdvanceRun)(nil),
 		(*Command_DeleteJobs)(nil),
 	}
-	file_llmos_v1_command_proto_msgTypes[39].OneofWrappers = []any{
+	file_llmos_v1_command_proto_msgTypes[40].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),
 		(*SnapshotRecord_Job)(nil),
 		(*SnapshotRecord_Attempt)(nil),
@@ -5121,7 +5190,7 @@ func file_llmos_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_command_proto_rawDesc), len(file_llmos_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

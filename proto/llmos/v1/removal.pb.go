@@ -318,10 +318,12 @@ type LocalData struct {
 	UnreplicatedLogs bool `protobuf:"varint,7,opt,name=unreplicated_logs,json=unreplicatedLogs,proto3" json:"unreplicated_logs,omitempty"`
 	// The disk space that the node lacks after deleting its caches and its own old results, rounded up.
 	MissingDiskBytes int64 `protobuf:"varint,3700,opt,name=missing_disk_bytes,json=missingDiskBytes,proto3" json:"missing_disk_bytes,omitempty"`
-	// The node's latest deletions of files that no other node had, oldest first.
-	DeletedFiles  []*DeletedFiles `protobuf:"bytes,3701,rep,name=deleted_files,json=deletedFiles,proto3" json:"deleted_files,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The oldest deletions of files that no other node had. The node reports a deletion until the leader confirms it.
+	DeletedFiles []*DeletedFiles `protobuf:"bytes,3701,rep,name=deleted_files,json=deletedFiles,proto3" json:"deleted_files,omitempty"`
+	// The disk space that the node can fill before it lacks space, rounded down. 0 means that the space is unknown.
+	SpareDiskBytes int64 `protobuf:"varint,3702,opt,name=spare_disk_bytes,json=spareDiskBytes,proto3" json:"spare_disk_bytes,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *LocalData) Reset() {
@@ -417,12 +419,19 @@ func (x *LocalData) GetDeletedFiles() []*DeletedFiles {
 	return nil
 }
 
+func (x *LocalData) GetSpareDiskBytes() int64 {
+	if x != nil {
+		return x.SpareDiskBytes
+	}
+	return 0
+}
+
 // DeletedFiles reports that a node has deleted the files of an ended task.
 type DeletedFiles struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TaskId        string                 `protobuf:"bytes,1,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
-	DeletedMs     int64                  `protobuf:"varint,2,opt,name=deleted_ms,json=deletedMs,proto3" json:"deleted_ms,omitempty"`
-	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"` // A clause, such as "the disk was nearly full".
+	DeletedMs     int64                  `protobuf:"varint,2,opt,name=deleted_ms,json=deletedMs,proto3" json:"deleted_ms,omitempty"` // Unique on the node.
+	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`                           // A clause, such as "the disk was nearly full".
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -642,7 +651,7 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\rServiceOnNode\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12\x14\n" +
-	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xb4\x03\n" +
+	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xe5\x03\n" +
 	"\tLocalData\x12:\n" +
 	"\vquarantined\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\vquarantined\x12%\n" +
 	"\x0eunstored_tasks\x18\x02 \x01(\x05R\runstoredTasks\x127\n" +
@@ -653,7 +662,8 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\x11unreplicated_logs\x18\a \x01(\bR\x10unreplicatedLogs\x123\n" +
 	"\x12missing_disk_bytes\x18\xf4\x1c \x01(\x03B\x04\xc0\xf3\x18\vR\x10missingDiskBytes\x12H\n" +
 	"\rdeleted_files\x18\xf5\x1c \x03(\v2\x16.llmos.v1.DeletedFilesB\n" +
-	"\xc0\xf3\x18\v\x88\x99\x19\x80\xb5\x18R\fdeletedFiles\"j\n" +
+	"\xc0\xf3\x18\v\x88\x99\x19\x80\xb5\x18R\fdeletedFiles\x12/\n" +
+	"\x10spare_disk_bytes\x18\xf6\x1c \x01(\x03B\x04\xc0\xf3\x18\vR\x0espareDiskBytes\"j\n" +
 	"\fDeletedFiles\x12\x1e\n" +
 	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x1d\n" +
 	"\n" +

@@ -1536,8 +1536,12 @@ type LogRules struct {
 	DeletedJobs []*DeletedJob `protobuf:"bytes,3440,rep,name=deleted_jobs,json=deletedJobs,proto3" json:"deleted_jobs,omitempty"`
 	// How long the node keeps the files of an ended task. 0 means until the node needs the space.
 	ResultRetentionMs int64 `protobuf:"varint,3700,opt,name=result_retention_ms,json=resultRetentionMs,proto3" json:"result_retention_ms,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// True if a node pool has drained the node to release its host.
+	AwaitsRelease bool `protobuf:"varint,3701,opt,name=awaits_release,json=awaitsRelease,proto3" json:"awaits_release,omitempty"`
+	// The deleted_ms of the node's latest DeletedFiles that the servers have recorded, or 0.
+	RecordedDeletionMs int64 `protobuf:"varint,3702,opt,name=recorded_deletion_ms,json=recordedDeletionMs,proto3" json:"recorded_deletion_ms,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *LogRules) Reset() {
@@ -1587,6 +1591,20 @@ func (x *LogRules) GetDeletedJobs() []*DeletedJob {
 func (x *LogRules) GetResultRetentionMs() int64 {
 	if x != nil {
 		return x.ResultRetentionMs
+	}
+	return 0
+}
+
+func (x *LogRules) GetAwaitsRelease() bool {
+	if x != nil {
+		return x.AwaitsRelease
+	}
+	return false
+}
+
+func (x *LogRules) GetRecordedDeletionMs() int64 {
+	if x != nil {
+		return x.RecordedDeletionMs
 	}
 	return 0
 }
@@ -5491,11 +5509,13 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bholdings\x18\x05 \x01(\v2\x12.llmos.v1.HoldingsR\bholdings\x12/\n" +
 	"\tlog_rules\x18\x14 \x01(\v2\x12.llmos.v1.LogRulesR\blogRules\x12\x17\n" +
 	"\x06strays\x18\xa2\x02 \x03(\tR\x06strays\x12\x1d\n" +
-	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\xfd\x01\n" +
+	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\xd8\x02\n" +
 	"\bLogRules\x126\n" +
 	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x128\n" +
 	"\fdeleted_jobs\x18\xf0\x1a \x03(\v2\x14.llmos.v1.DeletedJobR\vdeletedJobs\x12/\n" +
-	"\x13result_retention_ms\x18\xf4\x1c \x01(\x03R\x11resultRetentionMs\x1aN\n" +
+	"\x13result_retention_ms\x18\xf4\x1c \x01(\x03R\x11resultRetentionMs\x12&\n" +
+	"\x0eawaits_release\x18\xf5\x1c \x01(\bR\rawaitsRelease\x121\n" +
+	"\x14recorded_deletion_ms\x18\xf6\x1c \x01(\x03R\x12recordedDeletionMs\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
 	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"\xc6\x01\n" +
