@@ -47,6 +47,7 @@ type containerTask struct {
 	workdir       string   // working directory inside the container
 	searchPath    string   // PATH inside the container
 	env           []string // environment added to the image's environment
+	commandPrefix []string // precedes each command in the container; see passUmask
 	upperDir      string   // host path of the container's writable layer; empty if unknown
 	pid           int      // host PID of the first process; 0 if unknown or not visible
 	startTicks    uint64   // start time of the first process

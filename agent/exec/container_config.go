@@ -80,6 +80,9 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	if spec.CheckpointDir != "" && c.WorkingDir != spec.defaultWorkdir(s.dir) {
 		h.Mounts = append(h.Mounts, docker.BindMount(filepath.Join(HomeDir(s.dir), spec.CheckpointDir), filepath.Join(c.WorkingDir, spec.CheckpointDir), false))
 	}
+	if err := t.passUmask(&c, image); err != nil {
+		return c, newStartError(ExitCannotStart, "cannot pass the umask to the container on node %s: %v", spec.NodeName, err)
+	}
 	setContainerLimits(h, spec)
 	if t.client.Version().Kind == "podman" {
 		h.Ulimits = container.CurrentUlimits()

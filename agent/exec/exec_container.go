@@ -27,7 +27,8 @@ func (t *containerTask) handleExec(c *net.UnixConn, request execWireRequest, fil
 		return
 	}
 	env := append(slices.Clone(t.env), request.Env...)
-	e := docker.ExecConfig{AttachStdin: true, AttachStdout: true, AttachStderr: true, Tty: request.Terminal, Cmd: request.Command, Env: env, User: t.user}
+	e := docker.ExecConfig{AttachStdin: true, AttachStdout: true, AttachStderr: true, Tty: request.Terminal, Env: env, User: t.user}
+	e.Cmd = slices.Concat(t.commandPrefix, request.Command)
 	if size, ok := terminalSize(files[0]); request.Terminal && ok {
 		e.ConsoleSize = &size
 	}

@@ -37,8 +37,12 @@ func ShimMain(args []string) int {
 	flags := flag.NewFlagSet("shim", flag.ContinueOnError)
 	slot := flags.String("cgroup", "", "name of the cgroup to create")
 	namespaceRole := flags.String(namespaceFlag, "", "role of this process in its PID namespace")
+	umask := flags.String(umaskFlag, "", "run the arguments with this umask, instead of a task")
 	if err := flags.Parse(args); err != nil {
 		return ExitCannotStart
+	}
+	if *umask != "" {
+		return execWithUmask(*umask, flags.Args())
 	}
 	if code, done := takeNamespaceRole(*namespaceRole); done {
 		return code

@@ -62,7 +62,8 @@ func installCompressed(ctx context.Context, dir string, compressed []byte) (stri
 		return "", fmt.Errorf("cannot extract the task shim binary: %w", err)
 	}
 	// Stream the binary, because a copy in memory would double the agent's peak memory.
-	err = atomicfile.WriteFunc(path, 0o700, func(w io.Writer) error {
+	// The user of a container can run the binary through a mount.
+	err = atomicfile.WriteFunc(path, 0o755, func(w io.Writer) error {
 		_, err := io.Copy(w, io.LimitReader(r, maxBinaryBytes))
 		return err
 	})

@@ -143,3 +143,39 @@ func (c *testCluster) waitForNode(what string, ok func(n *pb.Node) bool) {
 		return nil
 	})
 }
+
+func TestContainersGetTheSubmittersUmask(t *testing.T) {
+	skipIfShort(t)
+	for _, kind := range rig.EngineKinds {
+		t.Run(kind, func(t *testing.T) {
+			if why := rig.EngineSkipReason(kind); why != "" {
+				t.Skip(why)
+			}
+			e, err := rig.StartEngine(context.Background(), kind)
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() {
+				if err := e.Remove(); err != nil {
+					t.Error(err)
+				}
+			})
+			t.Setenv("LLMOS_ENGINE", e.Socket)
+			c := startCluster(t, 1, 1, "none")
+			check := func(code int, want string, args ...string) {
+				t.Helper()
+				args = append([]string{"-c", `umask 077; exec "$0" "$@"`, c.LLMOS()}, args...)
+				s := runProgram(t, []string{"LLMOS_CLIENT_DIR=" + c.ClientDir()}, "sh", args...)
+				if s.code != code || !strings.Contains(s.stdout+s.stderr, want) {
+					t.Errorf("llmos %v returned %v, want exit code %d and the text %q", args[3:], s, code, want)
+				}
+			}
+			check(0, "0077", "run", "--follow", "--image", rig.EngineImage, "--", "sh", "-c", "umask")
+			check(0, "serving", "run", "--follow", "--name", "entrypoint", "--image", rig.EngineCustomImage)
+			check(127, "absent", "run", "--follow", "--image", rig.EngineImage, "--", "absent")
+			check(0, "box-1", "run", "--name", "box", "--image", rig.EngineImage, "--", "sh", "-c", "echo started; exec sleep 600")
+			c.WaitForLog("box", "started")
+			check(0, "0077", "exec", "-n", "box", "--", "sh", "-c", "umask")
+		})
+	}
+}
