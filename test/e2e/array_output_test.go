@@ -12,6 +12,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/rig"
+	"llmos/test/harness/wait"
 )
 
 // listFileTexts returns the files below dir as sorted PATH=TEXT words.
@@ -203,10 +204,16 @@ func TestPendingJobReadsTheRerunOfUnreachableIndices(t *testing.T) {
 	}
 }
 
-func TestDownloadOfOneIndexFromStoreWarns(t *testing.T) {
+func TestDownloadOfOneIndexFromStoreNeedsItsVersion(t *testing.T) {
 	skipIfShort(t)
 	store := t.TempDir()
 	c := startCluster(t, 1, 1, "")
 	mustRun(t, c, "run", "--wait", writeJobFile(t, "name: prepare\narray: 2\ncommand: echo v > out\noutputs: [{path: out, artifact: tokens}]\nstore: "+store))
-	c.WaitForOutput("warning: the download has only the output of job prepare-1_", "data", "pull", "--force", "--store", store, "tokens", t.TempDir())
+	wait.For(t, "the store to have version 1", func() bool {
+		return runCLI(t, c, "data", "pull", "--store", store, "tokens@1", t.TempDir()).code == 0
+	})
+	s := runCLI(t, c, "data", "pull", "--store", store, "tokens", t.TempDir())
+	if s.code != 6 || !strings.Contains(s.stderr, "download each index by its version, such as tokens@") {
+		t.Errorf("llmos data pull without a version returned %v, want exit code 6 and a hint to name the version", s)
+	}
 }

@@ -54,8 +54,10 @@ func pullFromStore(ctx context.Context, a *clibase.App, location string, q extst
 		return err
 	}
 	if q.Number == 0 && found[0].ArrayJobId != "" {
-		a.Eprintf("warning: the download has only the output of job %s; if other indices of an array published %s, download each version with %s@VERSION\n",
-			clibase.SanitizeLine(found[0].ArrayJobId), q.Artifact, q.Artifact)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT,
+			"the newest version of %s has only the output of job %s, which is one index of an array",
+			q.Artifact, clibase.SanitizeLine(found[0].ArrayJobId)).
+			Hint("download each index by its version, such as %s@%d", q.Artifact, found[0].Number)
 	}
 	return pullParts(ctx, a, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
 }
