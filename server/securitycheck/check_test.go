@@ -48,9 +48,12 @@ func TestEachWeaknessProducesItsFinding(t *testing.T) {
 		{"gap queue-no-priority-limit [red]", func() { f.Queues[0].Rules.PriorityMax = 0 }},
 		{"note queue-high-priority [red]", func() { f.Queues[0].Rules.PriorityMax = 51 }},
 		{"note queue-no-network-policy [blue]", func() { f.Queues[1].HasNetworkPolicy = false }},
-		{"gap teams-share-unix-user [blue red]", func() { node.NoSharedFolder = false }},
+		{"note teams-share-directory [blue red]", func() { node.NoSharedFolder = false }},
+		{"gap teams-share-unix-user [blue red], gap sandbox-lacks-files [gpu-1]", func() {
+			node.NoSharedFolder, node.Sandbox.Files = false, false
+		}},
 		{"gap teams-share-unix-user [blue red]", func() { node.Folders, f.Queues[0].Rules.Account = []*pb.HostFolder{{}}, "train" }},
-		{"gap teams-share-unix-user [blue red]", func() {
+		{"note teams-share-directory [blue red]", func() {
 			node.NoSharedFolder, f.Queues[0].HasUnmappedUser, f.Queues[0].Rules.RunAs = false, false, []string{"train"}
 		}},
 		{"", func() { node.NoSharedFolder, f.Queues[0].Rules.Account = false, "red" }},

@@ -28,10 +28,17 @@ func (r *report) checkQueues(f Facts) {
 		"If the jobs download nothing, set the policy cluster, which blocks the internet. To remove this note, use --network all."},
 		"queue", open, commandForAll("llmos queue set {} --network cluster", open))
 
-	sharing := teamsSharingUnixUser(f)
-	r.add(rule{"teams-share-unix-user", gap, "Teams run tasks as the same Unix user on nodes that have a shared directory or allowed mounts, so they can access each other's files.",
+	sharing := teamsSharingUnixUser(f, exposesFiles)
+	r.add(rule{"teams-share-unix-user", gap, "Teams run tasks as the same Unix user " +
+		"on nodes that have allowed mounts, or a shared directory and no sandbox, so they can access each other's files.",
 		"Create a Unix account for each team on all nodes, and set it on the team's queue. You can instead map each user with llmos user account."},
 		"queue", sharing, commandForEach("llmos queue set {} --account ACCOUNT", sharing)...)
+	others := teamsSharingUnixUser(f, func(n *pb.Node) bool { return !n.NoSharedFolder })
+	others = slices.DeleteFunc(others, func(team string) bool { return slices.Contains(sharing, team) })
+	r.add(rule{"teams-share-directory", note,
+		"Teams use the shared directory as the same Unix user. The sandbox hides each job's directory, but no other files there.",
+		"If the teams keep other files on that file system, give each team a Unix account."},
+		"queue", others, commandForEach("llmos queue set {} --account ACCOUNT", others)...)
 
 	r.add(rule{"queue-allows-root", gap, "Queues have root as their account or in run_as, so their members can run tasks as root on the nodes.",
 		"In your queue file, replace root with an unprivileged account in these queues and their parents. Then stop the jobs that run as root."},
@@ -62,10 +69,15 @@ func teamsWhere(f Facts, matches func(Queue) bool) []string {
 	return slices.Compact(slices.Sorted(slices.Values(namesWhere(f.Queues, func(q Queue) string { return q.Team }, matches))))
 }
 
-// teamsSharingUnixUser returns the teams that can use the same Unix account as another team on nodes
-// with host directories. Users' own accounts do not count.
-func teamsSharingUnixUser(f Facts) []string {
-	nodes := slices.DeleteFunc(slices.Clone(f.Nodes), func(n *pb.Node) bool { return n.NoSharedFolder && len(n.Folders) == 0 })
+// exposesFiles reports whether llmos gives the tasks of one Unix user on a node access to the same files.
+func exposesFiles(n *pb.Node) bool {
+	return len(n.Folders) > 0 || !n.NoSharedFolder && !n.GetSandbox().GetFiles()
+}
+
+// teamsSharingUnixUser returns the teams that can use the same Unix account as another team on the matching
+// nodes. Users' own accounts do not count.
+func teamsSharingUnixUser(f Facts, matches func(*pb.Node) bool) []string {
+	nodes := slices.DeleteFunc(slices.Clone(f.Nodes), func(n *pb.Node) bool { return !matches(n) })
 	accounts := map[string][]string{} // by queue
 	teams := map[string][]string{}    // by account
 	for _, q := range f.Queues {

@@ -18,7 +18,6 @@ import (
 func startNewCluster(t *testing.T, config rig.Config) *tenantCluster {
 	config.Dir = traversableTempDir(t)
 	config.Servers = 1
-	config.NoSharedDir = true
 	c := &tenantCluster{users: map[string]*loggedInUser{}, Cluster: fixture.Start(t, config)}
 	c.admin = pb.NewClusterServiceClient(c.dialServer(c.ClientDir()))
 	_, err := c.admin.SetQueues(c.Ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{{Name: "red", Weight: 1}, {Name: "blue", Weight: 1}}})
@@ -56,10 +55,11 @@ func TestSecondTeamIsIsolatedWithoutSetting(t *testing.T) {
 
 	rita, bea := c.users["rita"], c.users["bea"]
 	file := "/tmp/" + filepath.Base(filepath.Dir(c.Dir)) + "-marker"
-	c.waitForLogAs(bea, c.submitJob(bea, c.shellJobSpec("write", "blue", "touch "+file+" && echo written; exec sleep 3600")), "written")
-	log := c.waitForLogAs(rita, c.submitJob(rita, c.shellJobSpec("read", "red", "test -e "+file+"; echo exists=$? done")), "done")
-	if !strings.Contains(log, "exists=1") {
-		t.Errorf("red's job printed %q, want exists=1 for a file in blue's /tmp", log)
+	write := "echo of-blue >" + file + " && echo of-blue >$LLMOS_JOB_DIR/result && echo written; exec sleep 3600"
+	c.waitForLogAs(bea, c.submitJob(bea, c.shellJobSpec("write", "blue", write)), "written")
+	read := "cat " + file + " $LLMOS_JOB_DIR/../*/result " + c.SharedDir() + "/*/result " + c.SharedDir() + "/*/*/result; echo done"
+	if log := c.waitForLogAs(rita, c.submitJob(rita, c.shellJobSpec("read", "red", read)), "done"); strings.Contains(log, "of-blue") {
+		t.Errorf("red's job printed %q, want nothing from blue's /tmp or job directory", log)
 	}
 }
 
