@@ -18,11 +18,21 @@ type loadedSecrets struct {
 
 type redaction struct{ value, placeholder []byte }
 
+// maxRedactedLines is the number of lines of one secret that are also redacted separately.
+const maxRedactedLines = 128
+
 // addRedaction registers a secret for redaction. The value is trimmed, because programs often print
-// a secret without the trailing newline.
+// a secret without the trailing newline. Each line is also a secret, because a logger or a shell can add a
+// prefix to each line.
 func (s *loadedSecrets) addRedaction(name string, value []byte) {
-	if value = bytes.TrimSpace(value); len(value) >= minRedactedBytes {
-		s.redactions = append(s.redactions, redaction{value, []byte("[secret " + name + "]")})
+	parts := [][]byte{value}
+	if lines := bytes.Split(bytes.TrimSpace(value), []byte("\n")); len(lines) > 1 {
+		parts = append(parts, lines[:min(len(lines), maxRedactedLines)]...)
+	}
+	for _, part := range parts {
+		if part = bytes.TrimSpace(part); len(part) >= minRedactedBytes {
+			s.redactions = append(s.redactions, redaction{part, []byte("[secret " + name + "]")})
+		}
 	}
 }
 

@@ -71,6 +71,17 @@ func TestRedactionHandlesSecretsSplitAcrossReads(t *testing.T) {
 	})
 }
 
+func TestEachLineOfSecretIsRedacted(t *testing.T) {
+	const value = "set -a\r\nTRACKER_KEY=0123456789\r\nBUCKET_KEY=abcdefghij\r\n"
+	var secrets loadedSecrets
+	secrets.addRedaction("ENV", []byte(value))
+	log := "+ set -a\n+ TRACKER_KEY=0123456789\n+ BUCKET_KEY=abcdefghij\n" + value
+	got, err := io.ReadAll(sortRedactions(secrets).redactReader(iotest.OneByteReader(strings.NewReader(log))))
+	if want := "+ set -a\n+ [secret ENV]\n+ [secret ENV]\n[secret ENV]\r\n"; err != nil || string(got) != want {
+		t.Errorf("redactReader() returned %q, %v; want %q", got, err, want)
+	}
+}
+
 // TestTaskSecretsAreStoredThenRemoved follows a task's secrets through their lifecycle.
 // Secrets that an earlier start of the same task left behind must be removed too.
 func TestTaskSecretsAreStoredThenRemoved(t *testing.T) {
