@@ -35,7 +35,7 @@ func HasSeveralTeams(policy *pb.AccessPolicy) bool {
 	return slices.ContainsFunc(teams[1:], func(team string) bool { return !slices.Equal(sortedSet(members[team]), first) })
 }
 
-// ShouldIsolateTeams reports whether security.multi_team must be on although nobody has set it.
+// ShouldIsolateTeams reports whether the cluster has several teams and has not opted out of security.multi_team.
 func ShouldIsolateTeams(txn *state.Txn, config *pb.SchedulerConfig) bool {
 	return txn.Supports(stateversion.TeamDefaults) && !config.GetMultiTeamOff() && HasSeveralTeams(txn.AccessPolicy())
 }

@@ -48,7 +48,8 @@ func isolationConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.
 	if rules.Isolated == "" {
 		return nil
 	}
-	queue, nodeRemedy, imageRemedy := rules.Isolated, agentRemedy, containerRemedy
+	queue := rules.Isolated
+	nodeRemedy, imageRemedy := agentRemedy, containerRemedy
 	if rules.MultiTeam { // every other queue is also isolated
 		queue += ", as the setting " + state.MultiTeamSetting + " requires"
 		nodeRemedy, imageRemedy = multiTeamAgentRemedy, multiTeamContainerRemedy
