@@ -134,6 +134,7 @@ func (m *localDataMonitor) update(change func(*pb.LocalData)) {
 		UnreplicatedLogs: m.logs.HasUnreplicatedLogs(),
 		InheritedLogs:    m.logs.HasInheritedLogs(),
 		MissingDiskBytes: m.endedTasks.MissingDiskBytes(),
+		SpareDiskBytes:   m.endedTasks.SpareDiskBytes(),
 		DeletedFiles:     m.endedTasks.DeletedFiles(),
 	}
 	change(data)

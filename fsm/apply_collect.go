@@ -63,7 +63,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	}
 	a.txn.ExpireDeletedJobs()
 	a.deleteExpiredVersions(c.ExpiredVersions[:min(len(c.ExpiredVersions), limit)])
-	return nil
+	return a.deleteLowDiskCopies(c.LowDiskCopies[:min(len(c.LowDiskCopies), limit)])
 }
 
 // deleteJob deletes a finished job. If more than retainedJobNames names are stored, deleteJob also

@@ -30,9 +30,10 @@ func (a *applier) localDataAtStateVersion(report *pb.LocalData) *pb.LocalData {
 	data.DeletedFiles = nil
 	if !a.txn.Supports(stateversion.LastingResults) {
 		data.MissingDiskBytes = 0
+		data.SpareDiskBytes = 0
 		return data
 	}
-	for _, d := range report.DeletedFiles[max(len(report.DeletedFiles)-limits.DeletedFilesPerReport, 0):] {
+	for _, d := range report.DeletedFiles[:min(len(report.DeletedFiles), limits.DeletedFilesPerReport)] {
 		record := &pb.DeletedFiles{TaskId: truncateText(d.GetTaskId()), DeletedMs: d.GetDeletedMs(), Cause: truncateText(d.GetCause())}
 		data.DeletedFiles = append(data.DeletedFiles, record)
 	}

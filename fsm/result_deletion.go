@@ -10,6 +10,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -54,10 +55,52 @@ func (a *applier) deleteResults(job *pb.Job, lowDiskNodes map[string]string) {
 	if len(deleted) > 0 {
 		a.recordResultDeletion(job, "llmos deleted %s, because %s", strings.Join(deleted, " and "), cause)
 	}
+	switch {
+	case job.FilesNotice == "":
+	case nodeID == "" && !isAtLimit:
+		a.recordResultDeletion(job, "the nodes delete the files that were not stored, because %s", cause)
+	default:
+		a.recordResultDeletion(job, "llmos no longer records when a node deletes the files that were not stored, because %s", cause)
+	}
 	if hasPostponed {
 		a.recordResultDeletion(job, "the stored written files expire %d days after their last use, because %s",
 			int(taskconventions.WrittenFilesRetention.Hours()/24), cause)
 	}
+}
+
+// deleteLowDiskCopies deletes each of the copies if another node in service has the content on disk.
+func (a *applier) deleteLowDiskCopies(copies []*pb.LowDiskCopy) *pb.Fault {
+	if !a.txn.Supports(stateversion.LastingResults) {
+		return nil
+	}
+	for _, c := range copies {
+		if c.GetContent() == nil {
+			continue
+		}
+		if key := stored.KeyFromWire(c.Content); !key.IsPart() {
+			v := a.txn.ArtifactVersion(key.Artifact, key.Version)
+			if v != nil && state.WriterOfFiles(a.txn, v) != nil && a.isSurplusCopy(c.NodeId, v.NodeIds, nil) {
+				a.removeArtifactHolder(v, c.NodeId, "")
+			}
+			continue
+		}
+		part := a.txn.Checkpoint(c.Content)
+		if part == nil || !a.isSurplusCopy(c.NodeId, part.NodeIds, part.MemoryNodeIds) {
+			continue
+		}
+		if f := a.removeCheckpointHolder(part, c.NodeId); f != nil {
+			return f
+		}
+	}
+	return nil
+}
+
+// isSurplusCopy reports whether the holders include a node, and another node in service that has the content on disk.
+func (a *applier) isSurplusCopy(nodeID string, holders, inMemory []string) bool {
+	keeps := func(id string) bool {
+		return id != nodeID && !slices.Contains(inMemory, id) && state.IsNodeInService(a.txn.Node(id))
+	}
+	return slices.Contains(holders, nodeID) && slices.ContainsFunc(holders, keeps)
 }
 
 // deleteWrittenFiles deletes the versions with a job's written files, unless a user or a job needs them.

@@ -7,6 +7,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // newGangWithResults returns a finished job with a checkpoint and written files.
@@ -81,5 +82,46 @@ func TestDeletionOnNodeIsRecordedOnce(t *testing.T) {
 		"node n-0000 deleted the files of a finished task, because of b"}
 	if !slices.Equal(got, want) {
 		t.Errorf("the recorded deletions are %q, want %q", got, want)
+	}
+}
+
+func TestLowDiskCopyIsDeletedUnlessItIsTheLast(t *testing.T) {
+	g := newGangWithResults(t, StateVersion)
+	part := slices.Collect(g.fsm.State().Checkpoints())[0]
+	files := g.fsm.State().WrittenFiles(g.job(), 0)[0]
+	g.mustApply(registerCommand(g.node(1), g.part(0, 1, 1)))
+	hold := &pb.HoldArtifact{NodeId: g.node(1), Artifact: files.Artifact, Version: files.Version, ManifestSha256: files.ManifestSha256}
+	g.mustApply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}})
+	collect := &pb.Collect{}
+	for i := range int32(2) {
+		for _, key := range []stored.Key{stored.PartKey(part), stored.VersionKey(files)} {
+			collect.LowDiskCopies = append(collect.LowDiskCopies, &pb.LowDiskCopy{NodeId: g.node(i), Content: key.Wire()})
+		}
+	}
+	g.mustApply(&pb.Command{Op: &pb.Command_Collect{Collect: collect}})
+	st := g.fsm.State()
+	for _, holders := range [][]string{st.CheckpointRecord(part).GetNodeIds(), st.WrittenFiles(g.job(), 0)[0].NodeIds} {
+		if want := []string{g.node(1)}; !slices.Equal(holders, want) {
+			t.Errorf("the holders are %v, want %v", holders, want)
+		}
+	}
+}
+
+func TestArchivedJobRecordsTheFateOfItsUnstoredFiles(t *testing.T) {
+	g := newTestGang(t, StateVersion, 2, 2, &pb.JobSpec{})
+	g.mustApply(g.taskReports(pb.TaskState_TASK_STATE_RUNNING)...)
+	reports := g.taskReports(pb.TaskState_TASK_STATE_SUCCEEDED)
+	reports[0].GetReportTasks().Reports[0].FilesNotice = "only on the node"
+	g.mustApply(reports...)
+	var got []string
+	g.fsm.SetArchiver(func(_ uint64, jobs []state.ArchivedJob) error {
+		got = deletionMessages(jobs[0].Events)
+		return nil
+	})
+	g.mustApply(&pb.Command{Op: &pb.Command_Collect{Collect: &pb.Collect{JobIds: []string{g.jobID}}}})
+	want := []string{"llmos no longer records when a node deletes the files that were not stored, " +
+		"because the cluster reached its limit of finished jobs with results"}
+	if !slices.Equal(got, want) {
+		t.Errorf("the archive has the deletions %q, want %q", got, want)
 	}
 }

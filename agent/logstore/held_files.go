@@ -5,16 +5,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/diskusage"
 	"llmos/agent/exec/tasklog"
 	"llmos/agent/resourcepolicy"
-	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/util/humanize"
 )
 
 // This file decides when a node deletes the working directories of ended tasks. A directory is a copy if
@@ -146,6 +143,9 @@ func (tdr *TaskDirRetention) expireHeld(rules *pb.LogRules) {
 		isReleased := !exec.IsWorkdirRetained(tdr.site.TaskDir(d.id))
 		return isReleased || d.isCopy && age > copyRetention || retention > 0 && age > retention
 	})
+	if rules.GetAwaitsRelease() && retention == 0 {
+		tdr.yieldToPool()
+	}
 	cause := fmt.Sprintf("the node reached its limit of %d finished tasks with files", tdr.maxTasks)
 	surplus := len(tdr.held) - tdr.maxTasks
 	for _, filter := range []dirFilter{isCopy, isExpendable} {
@@ -169,6 +169,17 @@ func (tdr *TaskDirRetention) expireHeld(rules *pb.LogRules) {
 	}
 }
 
+// yieldToPool deletes the files that keep a node pool from releasing the host, as soon as all of them are old. An
+// earlier deletion would not release the host. tdr.mu must be held.
+func (tdr *TaskDirRetention) yieldToPool() {
+	keepsHost := func(d *heldDir) bool { return exec.HasUnstoredFiles(tdr.site.TaskDir(d.id)) }
+	if slices.ContainsFunc(tdr.held, func(d *heldDir) bool { return !isOld(d) && keepsHost(d) }) {
+		return
+	}
+	days := int(exec.MaxWorkdirProtection.Hours() / 24)
+	tdr.deleteHeld(fmt.Sprintf("a node pool keeps an unused host for such files for at most %d days", days), keepsHost)
+}
+
 // expireHeldLog deletes the log in a retained directory when the queue's log retention ends.
 func (tdr *TaskDirRetention) expireHeldLog(d *heldDir, rules *pb.LogRules) {
 	keep, _ := retentionLimits(rules, tdr.loadTaskInfo(d.id).queue)
@@ -187,14 +198,23 @@ func (tdr *TaskDirRetention) relieveDisk() {
 	missing := tdr.freeSpace(resourcepolicy.DiskBytesBelowLowMark, "less than 10% of the disk was free", isOld)
 	tdr.freeSpace(resourcepolicy.DiskBytesToFree, "the disk was nearly full", isExpendable)
 	missing = min(missing, resourcepolicy.DiskBytesBelowLowMark(tdr.Disk.Stat()))
-	missing = max(missing-tdr.Disk.CacheBytes(), 0)
+	cacheBytes := tdr.Disk.CacheBytes()
+	missing = max(missing-cacheBytes, 0)
 	tdr.missingBytes.Store((missing + missingBytesStep - 1) / missingBytesStep * missingBytesStep)
+	if disk := tdr.Disk.Stat(); disk.Bytes > 0 {
+		spare := max(disk.FreeBytes+cacheBytes-resourcepolicy.DiskLowMark(disk), 1)
+		// The report is from 2/3 to all of the space, so that small changes do not update the node's record.
+		if reported := tdr.spareBytes.Load(); spare < reported || spare > reported+reported/2 {
+			tdr.spareBytes.Store(spare - spare/5)
+		}
+	}
 }
 
 // deleteHeld deletes the selected working directories, oldest first, and records each deleted result. The
 // tasks' logs then follow the normal retention rules. tdr.mu must be held.
 func (tdr *TaskDirRetention) deleteHeld(cause string, filter dirFilter) {
 	var released []string
+	hasDeletedResult := false
 	tdr.held = slices.DeleteFunc(tdr.held, func(d *heldDir) bool {
 		if !filter(d) {
 			return false
@@ -205,7 +225,8 @@ func (tdr *TaskDirRetention) deleteHeld(cause string, filter dirFilter) {
 			tdr.log.Warn("failed to delete the files of a finished task", "task", d.id, "error", err)
 		}
 		if hasResult {
-			tdr.recordDeletion(d, cause)
+			tdr.addDeletion(d, cause)
+			hasDeletedResult = true
 		}
 		released = append(released, d.id)
 		return true
@@ -213,28 +234,13 @@ func (tdr *TaskDirRetention) deleteHeld(cause string, filter dirFilter) {
 	if len(released) > 0 {
 		tdr.retained = slices.Concat(released, tdr.retained)
 	}
-}
-
-func (tdr *TaskDirRetention) recordDeletion(d *heldDir, cause string) {
-	tdr.log.Warn("deleted the files of a finished task", "task", d.id, "size", humanize.Bytes(d.bytes), "cause", cause)
-	record := &pb.DeletedFiles{TaskId: strings.TrimSuffix(d.id, exec.ReusedDirSuffix), DeletedMs: time.Now().UnixMilli(), Cause: cause}
-	tdr.deleted = append(tdr.deleted, record)
-	tdr.deleted = tdr.deleted[max(len(tdr.deleted)-limits.DeletedFilesPerReport, 0):]
-	select {
-	case tdr.changed <- struct{}{}:
-	default:
+	if hasDeletedResult {
+		tdr.publishDeletions()
 	}
-}
-
-// Changed returns a channel that receives a value after the deletion of a result.
-func (tdr *TaskDirRetention) Changed() <-chan struct{} { return tdr.changed }
-
-// DeletedFiles returns the latest deletions of results, oldest first.
-func (tdr *TaskDirRetention) DeletedFiles() []*pb.DeletedFiles {
-	tdr.mu.Lock()
-	defer tdr.mu.Unlock()
-	return slices.Clone(tdr.deleted)
 }
 
 // MissingDiskBytes returns the space that only the servers can free, by deleting stored results.
 func (tdr *TaskDirRetention) MissingDiskBytes() int64 { return tdr.missingBytes.Load() }
+
+// SpareDiskBytes returns the space that the node can fill before it lacks space, or 0 if that space is unknown.
+func (tdr *TaskDirRetention) SpareDiskBytes() int64 { return tdr.spareBytes.Load() }

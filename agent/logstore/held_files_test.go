@@ -2,6 +2,7 @@ package logstore
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"llmos/agent/exec/tasklog"
 	"llmos/agent/resourcepolicy"
 	"llmos/agent/taskenv"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -106,6 +108,62 @@ func TestResultsStayUntilRetentionOrDiskPressure(t *testing.T) {
 				t.Errorf("MissingDiskBytes() = %d with %d free bytes", d.MissingDiskBytes(), c.free)
 			}
 		})
+	}
+}
+
+func TestPoolDeletesUnstoredFilesWhenAllAreOld(t *testing.T) {
+	for name, c := range map[string]struct {
+		rules    *pb.LogRules
+		isAllOld bool
+		recorded []string
+	}{
+		"host in use":        {&pb.LogRules{}, true, nil},
+		"recent files":       {&pb.LogRules{AwaitsRelease: true}, false, nil},
+		"old files":          {&pb.LogRules{AwaitsRelease: true}, true, []string{"year", "failed"}},
+		"explicit retention": {&pb.LogRules{AwaitsRelease: true, ResultRetentionMs: (400 * day).Milliseconds()}, true, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newHeldDisk(t, 50*heldBytes)
+			if err := exec.MarkUnstoredFiles(d.site.TaskDir("year")); err != nil {
+				t.Fatal(err)
+			}
+			if c.isAllOld {
+				d.held[slices.Index(heldTasks, "failed")].endedAt = time.Now().Add(-8 * day)
+			}
+			d.Prune(c.rules, 0)
+			isDeleted := func(id string) bool { return slices.Contains(c.recorded, id) }
+			d.check(t, append(slices.DeleteFunc(slices.Clone(heldTasks), isDeleted), "cache"), c.recorded)
+			if keepsHost := len(d.TasksWithUnstoredFiles()) > 0; keepsHost != (c.recorded == nil) {
+				t.Errorf("TasksWithUnstoredFiles() = %v", d.TasksWithUnstoredFiles())
+			}
+		})
+	}
+}
+
+func TestEveryDeletionIsReportedAcrossRestarts(t *testing.T) {
+	const count = 2*limits.DeletedFilesPerReport + 1
+	d := newHeldDisk(t, 50*heldBytes)
+	var want, got []string
+	for i := range count {
+		want = append(want, fmt.Sprint("task-", i))
+		d.addDeletion(&heldDir{id: want[i]}, "")
+	}
+	d.publishDeletions()
+	for range 4 {
+		restarted := NewTaskDirRetention(d.site, d.log)
+		restarted.LoadEndedTasks(nil)
+		var recordedMS int64
+		for _, deletion := range restarted.DeletedFiles() {
+			got = append(got, deletion.TaskId)
+			recordedMS = deletion.DeletedMs
+		}
+		if keepsHost := slices.Contains(restarted.TasksWithUnstoredFiles(), want[count-1]); keepsHost != (len(got) < count) {
+			t.Errorf("after %d reported deletions, the last deletion keeps the host: %t", len(got), keepsHost)
+		}
+		restarted.Prune(&pb.LogRules{RecordedDeletionMs: recordedMS}, 0)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the reports name %v, want %v", got, want)
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
 	"llmos/agent/taskenv"
@@ -218,7 +220,9 @@ func (r *Replicator) signalChange() {
 // SetRetentionRules sets the log retention rules. A nil value is ignored.
 func (r *Replicator) SetRetentionRules(rules *pb.LogRules) {
 	if r != nil && rules != nil {
-		r.rules.Store(&pb.LogRules{Queues: rules.Queues, ResultRetentionMs: rules.ResultRetentionMs})
+		kept := proto.CloneOf(rules)
+		kept.DeletedJobs = nil
+		r.rules.Store(kept)
 		r.deletions.add(rules.DeletedJobs, time.Now())
 	}
 }
@@ -230,7 +234,7 @@ func (r *Replicator) Run(ctx context.Context) {
 	work.Go(func() { r.shipper.run(ctx) })
 	nextExternalPrune := time.Now().Add(externalPruneInterval)
 	nextPrune, stillFull := time.Now().Add(pruneInterval), false
-	var resultRetentionMS int64 // at the last prune
+	var applied *pb.LogRules // the rules of the last prune
 	tick := time.NewTicker(diskCheckInterval)
 	defer tick.Stop()
 	for {
@@ -243,12 +247,13 @@ func (r *Replicator) Run(ctx context.Context) {
 		if rules == nil {
 			continue // delete nothing until the retention rules are known
 		}
-		hasNewRules := r.deletions.takeChange() || rules.ResultRetentionMs != resultRetentionMS
-		resultRetentionMS = rules.ResultRetentionMs
+		hasNewRules := r.deletions.takeChange() || !proto.Equal(rules, applied)
+		applied = rules
 		if !hasNewRules && time.Now().Before(nextPrune) && (stillFull || r.BytesToFree() == 0) {
 			continue
 		}
-		rules = &pb.LogRules{Queues: rules.Queues, DeletedJobs: r.deletions.list(time.Now()), ResultRetentionMs: rules.ResultRetentionMs}
+		rules = proto.CloneOf(rules)
+		rules.DeletedJobs = r.deletions.list(time.Now())
 		stillFull, nextPrune = r.pruneLocalLogs(ctx, rules), time.Now().Add(pruneInterval)
 		if r.external != nil && time.Now().After(nextExternalPrune) {
 			nextExternalPrune = time.Now().Add(rand.N(2 * externalPruneInterval))

@@ -46,13 +46,16 @@ type TaskDirRetention struct {
 
 	reclaimable  atomic.Int64
 	missingBytes atomic.Int64
+	spareBytes   atomic.Int64
 
 	mu        sync.Mutex
 	retained  []string                 // task IDs, oldest first
 	held      []*heldDir               // oldest first
-	deleted   []*pb.DeletedFiles       // the latest deletions of results
+	deleted   []*pb.DeletedFiles       // the deletions of results that the servers have not recorded, oldest first
 	unstored  []string                 // the members of held with results that could not be stored
 	infoCache map[string]endedTaskInfo // by task ID; an ended task's info never changes
+
+	lastDeletionMS int64
 }
 
 // endedTaskInfo holds the properties that determine how long an ended task is kept.
@@ -119,6 +122,7 @@ func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans
 	})
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
+	tdr.loadDeletions()
 	for _, r := range found {
 		tdr.trackTask(r.id, tdr.readHeldDir(r.id))
 	}
@@ -183,6 +187,7 @@ func (tdr *TaskDirRetention) removeTaskDir(id string) {
 func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
+	tdr.confirmDeletions(rules.GetRecordedDeletionMs())
 	tdr.removeDeletedJobs(newDeletedJobSet(rules))
 	tdr.expireHeld(rules)
 	if before := resourcepolicy.DiskBytesToFree(tdr.Disk.Stat()); before > 0 {
@@ -264,7 +269,8 @@ func (tdr *TaskDirRetention) trackTask(id string, held *heldDir) {
 	}
 }
 
-// TasksWithUnstoredFiles returns the IDs of the retired tasks with results that only this node has.
+// TasksWithUnstoredFiles returns the IDs of the retired tasks with results that only this node has. It includes
+// the deletions that do not fit into DeletedFiles, so that the node stays until the servers have recorded them.
 func (tdr *TaskDirRetention) TasksWithUnstoredFiles() (ids []string) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
@@ -272,6 +278,9 @@ func (tdr *TaskDirRetention) TasksWithUnstoredFiles() (ids []string) {
 	tdr.unstored = slices.DeleteFunc(tdr.unstored, func(id string) bool { return !exec.HasUnstoredFiles(tdr.site.TaskDir(id)) })
 	for _, id := range tdr.unstored {
 		ids = append(ids, strings.TrimSuffix(id, exec.ReusedDirSuffix))
+	}
+	for _, d := range tdr.deleted[tdr.reportedDeletions():] {
+		ids = append(ids, d.TaskId)
 	}
 	return ids
 }

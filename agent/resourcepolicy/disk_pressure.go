@@ -49,8 +49,11 @@ func DiskBytesToFree(d DiskStats) int64 {
 // caches at the same mark.
 const lowMarkDivisor = 10
 
+// DiskLowMark returns the free space below which a node deletes old results.
+func DiskLowMark(d DiskStats) int64 { return d.Bytes / lowMarkDivisor }
+
 // DiskBytesBelowLowMark returns how many more bytes must be free for 10% of the disk to be free.
-func DiskBytesBelowLowMark(d DiskStats) int64 { return max(d.Bytes/lowMarkDivisor-d.FreeBytes, 0) }
+func DiskBytesBelowLowMark(d DiskStats) int64 { return max(DiskLowMark(d)-d.FreeBytes, 0) }
 
 // DiskBytesToFit returns how many more bytes must be free so that tasks can write the given number of bytes
 // without filling the disk.

@@ -44,6 +44,12 @@ func (s *State) IsVersionOfUnfinishedJob(v *pb.ArtifactVersion) bool {
 // ResultDeletedEvent is the kind of the event that records the deletion of checkpoints or written files.
 const ResultDeletedEvent = "result.deleted"
 
+// HasOldResults reports whether a job has finished so long ago that its stored results give way to a lack of disk
+// space. job may be nil.
+func HasOldResults(job *pb.Job, nowMS int64) bool {
+	return IsJobFinished(job.GetState()) && nowMS-job.FinishedMs >= taskconventions.WrittenFilesRetention.Milliseconds()
+}
+
 // WrittenFileVersions iterates over the versions of all artifacts with written files.
 func (s *State) WrittenFileVersions() iter.Seq[*pb.ArtifactVersion] {
 	return s.versions.recordsWithPrefix([]byte(taskconventions.WrittenFilesPrefix))

@@ -103,7 +103,7 @@ const (
 // DefaultLogRetentionMS is how long task logs are kept if their queue sets no retention.
 const DefaultLogRetentionMS = 7 * 24 * 60 * 60 * 1000
 
-// DeletedFilesPerReport is the number of recent deletions of results that a node reports.
+// DeletedFilesPerReport is the number of deletions of results in one report of a node.
 const DeletedFilesPerReport = 128
 
 // JobsPerDelete is the maximum number of jobs in one DeleteJobs request.

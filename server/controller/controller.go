@@ -287,6 +287,7 @@ func (c *Controller) applyStateChanges(found stateChanges) {
 		c.logHandover.noteNode(c.st.Node(id))
 		c.syncNetworkGroup(id)
 	}
+	c.logs.changedNodes = append(c.logs.changedNodes, found.changedNodeRecords...)
 	for _, a := range found.newJobs {
 		if !state.IsParentJob(a.job) { // count child jobs, not their parents
 			c.learner.RecordArrival(&a.entry.value)

@@ -47,6 +47,7 @@ type session struct {
 	logHandover *pb.LogHandover       // instruction last sent to the agent
 
 	volumeOrders *pb.VolumeOrders // orders last sent to the agent
+	fileRules    nodeFileRules    // rules last sent to the agent
 
 	mayRunStaleTasks bool        // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string    // IDs of orphan tasks that the agent was instructed to keep running
@@ -226,7 +227,7 @@ func (c *Controller) sendFullDesiredState(s *session) {
 	d.Forget = c.forgetFinishedTasks(s)
 	s.holdings = c.planner.Holdings(s.node)
 	d.Holdings = c.planner.EncodeHoldings(s.holdings, c.prover)
-	d.LogRules = c.logs.rulesWith(slices.Collect(c.st.DeletedJobs()))
+	d.LogRules = c.takeLogRules(s, slices.Collect(c.st.DeletedJobs()))
 	s.orphans = orphansToKeep(c.st, s.hello.GetTasks())
 	if d.Strays = s.orphans; len(s.orphans) > 0 {
 		c.nodesWithOrphans[s.node] = true
@@ -261,6 +262,7 @@ type dispatchLoop struct{}
 
 func (dispatchLoop) run(c *Controller) {
 	c.broadcastLogRules()
+	c.sendChangedFileRules()
 	c.advanceSessions()
 	c.releaseReadyGangs()
 	c.syncDirtySessions()

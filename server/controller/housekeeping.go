@@ -8,6 +8,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // housekeepingLoop proposes periodic maintenance commands. Collect deletes old records to bound the
@@ -16,6 +17,7 @@ import (
 type housekeepingLoop struct {
 	proposalSlot
 	collectAt     time.Duration
+	scanAt        time.Duration // earliest time of the next periodic scan of the finished jobs
 	lastCollectAt time.Duration // time of the last Collect proposal
 	lowDiskAt     time.Duration // earliest time of the next deletion for disk space
 	verifiedAt    time.Duration
@@ -23,6 +25,8 @@ type housekeepingLoop struct {
 	finishedJobs  int    // number of finished jobs at the last scan
 	moreToCollect bool   // the last scan found more expired jobs than one Collect deletes
 	quietIndex    uint64 // the log counts as idle until it grows past this index
+
+	moves map[stored.Key]string // see lowDiskPlan
 }
 
 // usageRetentionDays is the number of days for which usage records are kept.
@@ -38,6 +42,9 @@ const maxIdempotencyKeys = 100_000
 // entry causes no noticeable delay.
 const maxRecordsPerCollect = 2048
 
+// jobsPerScanInterval is the number of finished jobs that add one CollectInterval to the time between two scans.
+const jobsPerScanInterval = 10_000
+
 func newHousekeepingLoop(c *Controller) *housekeepingLoop {
 	index := c.st.Index()
 	return &housekeepingLoop{verifiedAt: c.now, verifiedIndex: index, quietIndex: index, collectAt: c.now + c.cfg.CollectInterval,
@@ -49,7 +56,8 @@ func (l *housekeepingLoop) run(c *Controller) {
 	// A large array can finish thousands of jobs per second, so collecting only on a timer would
 	// let finished jobs accumulate in memory.
 	finished := c.st.FinishedCount()
-	due := c.now >= l.collectAt || finished > l.finishedJobs+maxRecordsPerCollect || l.moreToCollect && finished != l.finishedJobs
+	hasBacklog := finished > l.finishedJobs+maxRecordsPerCollect || l.moreToCollect && finished != l.finishedJobs
+	due := c.now >= l.collectAt || hasBacklog
 	many := index >= l.verifiedIndex+c.cfg.VerifyEntries
 	if (!due && !many) || !l.canPropose(c, true) {
 		return
@@ -65,19 +73,19 @@ func (l *housekeepingLoop) run(c *Controller) {
 		l.collectAt = c.now + c.cfg.CollectInterval
 		c.gangs.removeExpired(c.st, c.now)
 		c.removeExpiredArrayInputs()
-		before, old, named := c.findExpiredJobs()
-		l.finishedJobs, l.moreToCollect = finished, old > maxRecordsPerCollect
+		before, old, named := l.scanJobs(c, hasBacklog)
 		overdue := index > l.quietIndex && c.now-l.lastCollectAt >= c.cfg.VerifyInterval
 		versions := c.findExpiredVersions()
-		lowDisk := l.takeLowDiskJobs(c)
-		if old > 0 || len(versions) > 0 || len(lowDisk) > 0 || verify || overdue {
+		lowDisk := l.relieveLowDisks(c)
+		if old > 0 || len(versions) > 0 || len(lowDisk.jobs)+len(lowDisk.copies) > 0 || verify || overdue {
 			l.lastCollectAt = c.now
-			for _, job := range lowDisk {
+			for _, job := range lowDisk.jobs {
 				named = append(named, job.JobId)
 			}
 			collect := c.buildCollectCommand(before, named)
 			collect.ExpiredVersions = versions
-			collect.LowDiskJobs = lowDisk
+			collect.LowDiskJobs = lowDisk.jobs
+			collect.LowDiskCopies = lowDisk.copies
 			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: collect}})
 		}
 		commands = append(commands, c.removeExpiredNodes()...)
@@ -87,13 +95,29 @@ func (l *housekeepingLoop) run(c *Controller) {
 	}
 }
 
-// takeLowDiskJobs calls findLowDiskJobs at most once in each lowDiskInterval.
-func (l *housekeepingLoop) takeLowDiskJobs(c *Controller) []*pb.LowDiskJob {
+// scanJobs calls findExpiredJobs if a scan is due. Jobs with results stay for a long time and every scan reads them, so the
+// interval grows with the number of finished jobs.
+func (l *housekeepingLoop) scanJobs(c *Controller, hasBacklog bool) (beforeMS int64, old int, named []string) {
+	if c.now < l.scanAt && !hasBacklog {
+		return 0, 0, nil
+	}
+	beforeMS, old, named = c.findExpiredJobs()
+	l.finishedJobs = c.st.FinishedCount()
+	l.moreToCollect = old > maxRecordsPerCollect
+	l.scanAt = c.now + time.Duration(l.finishedJobs/jobsPerScanInterval)*c.cfg.CollectInterval
+	return beforeMS, old, named
+}
+
+// relieveLowDisks calls planLowDisk at most once in each lowDiskInterval, and starts the plan's moves.
+func (l *housekeepingLoop) relieveLowDisks(c *Controller) lowDiskPlan {
 	if c.now < l.lowDiskAt {
-		return nil
+		return lowDiskPlan{}
 	}
 	l.lowDiskAt = c.now + lowDiskInterval
-	return c.findLowDiskJobs()
+	plan := c.planLowDisk(l.moves)
+	l.moves = plan.moves
+	c.planner.SetMoves(plan.moves)
+	return plan
 }
 
 func (l *housekeepingLoop) nextWakeup(c *Controller) time.Duration {

@@ -17,6 +17,8 @@ type logReplicationLoop struct {
 	nextCheckAt time.Duration // time of the next check; 0 if no job is running
 	rulesState  *state.State  // state from which rules was computed
 	rules       *pb.LogRules
+
+	changedNodes []string // IDs of the nodes whose records have changed since sendChangedFileRules
 }
 
 const (
@@ -122,21 +124,52 @@ func (c *Controller) broadcastLogRules() {
 	if old == nil || proto.Equal(old, k.rules) && len(deleted) == 0 {
 		return
 	}
-	rules := k.rulesWith(deleted)
 	for _, e := range c.view.sortedNodes {
 		if s := c.sessions[e.id]; s != nil && s.phase == phaseLive {
-			c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: c.st.Index(),
-				LogRules: rules}}})
+			c.sendLogRules(s, deleted)
 		}
 	}
 }
 
-// rulesWith returns the current rules with a list of deleted jobs.
-func (k *logReplicationLoop) rulesWith(deleted []*pb.DeletedJob) *pb.LogRules {
-	if k.rules == nil || len(deleted) == 0 {
-		return k.rules
+// nodeFileRules holds the fields of pb.LogRules that differ between nodes.
+type nodeFileRules struct {
+	awaitsRelease      bool
+	recordedDeletionMS int64
+}
+
+func fileRulesOf(n *pb.Node) nodeFileRules {
+	data := n.GetLocalData()
+	rules := nodeFileRules{awaitsRelease: n.GetDrain().GetForPool() && data.GetUnstoredTasks() > 0}
+	if deleted := data.GetDeletedFiles(); len(deleted) > 0 {
+		rules.recordedDeletionMS = deleted[len(deleted)-1].DeletedMs
 	}
-	return &pb.LogRules{Queues: k.rules.Queues, DeletedJobs: deleted, ResultRetentionMs: k.rules.ResultRetentionMs}
+	return rules
+}
+
+// sendChangedFileRules sends the rules to each node whose own rules have changed.
+func (c *Controller) sendChangedFileRules() {
+	for _, id := range c.logs.changedNodes {
+		if s := c.sessions[id]; s != nil && s.phase == phaseLive && s.fileRules != fileRulesOf(c.st.Node(id)) {
+			c.sendLogRules(s, nil)
+		}
+	}
+	c.logs.changedNodes = nil
+}
+
+func (c *Controller) sendLogRules(s *session, deleted []*pb.DeletedJob) {
+	desired := &pb.Desired{Index: c.st.Index(), LogRules: c.takeLogRules(s, deleted)}
+	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: desired}})
+}
+
+// takeLogRules returns a node's current rules with a list of deleted jobs, and records them as sent.
+func (c *Controller) takeLogRules(s *session, deleted []*pb.DeletedJob) *pb.LogRules {
+	common := c.logs.rules
+	if common == nil {
+		return nil
+	}
+	s.fileRules = fileRulesOf(c.st.Node(s.node))
+	return &pb.LogRules{Queues: common.Queues, DeletedJobs: deleted, ResultRetentionMs: common.ResultRetentionMs,
+		AwaitsRelease: s.fileRules.awaitsRelease, RecordedDeletionMs: s.fileRules.recordedDeletionMS}
 }
 
 // logReplicaAddrs returns the IDs and addresses of the nodes that replicate a task's log.

@@ -8,7 +8,6 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 )
 
 // This file decides how long finished jobs keep their results: checkpoints and written files. A job stays in the
@@ -25,15 +24,12 @@ const (
 	// maxOldWrittenVersions limits the versions with written files that outlive WrittenFilesRetention. It leaves
 	// half of maxArtifactsForWrittenFiles to new jobs.
 	maxOldWrittenVersions = 5_000
-	// lowDiskInterval is the time between two deletions for disk space. It lets the nodes delete the content and
-	// report their free space again.
-	lowDiskInterval = 3 * time.Minute
 )
 
 // resultOwner returns the ID of the job that is kept or archived together with the given job.
 func (c *Controller) resultOwner(jobID string) string {
-	if parent := c.st.Job(c.st.Job(jobID).GetParent()); parent.GetSpec().GetArray() != nil {
-		return parent.Id
+	if parent := c.st.Job(jobID).GetParent(); parent != "" && c.st.Job(parent).GetSpec().GetArray() != nil {
+		return parent
 	}
 	return jobID
 }
@@ -42,20 +38,19 @@ func (c *Controller) resultOwner(jobID string) string {
 // job is retained, and false if the job must be archived now. An array job has results if any of its tasks has.
 // finished must be in order of finish time.
 func (c *Controller) findJobsWithResults(finished []*pb.Job) map[string]bool {
-	hasCheckpoints := map[string]bool{}
+	hasCheckpoints := make(map[string]bool, len(finished)) // false for a job that has only written files
+	for _, v := range c.writtenVersions() {
+		hasCheckpoints[c.resultOwner(state.WriterOfFiles(c.st, v).Id)] = false
+	}
 	for id := range c.st.CheckpointedJobs() {
 		hasCheckpoints[c.resultOwner(id)] = true
-	}
-	hasFiles := map[string]bool{}
-	for _, v := range c.writtenVersions() {
-		hasFiles[c.resultOwner(state.WriterOfFiles(c.st, v).Id)] = true
 	}
 	isLasting := c.st.Supports(stateversion.LastingResults)
 	var withCheckpoints, withFiles []*pb.Job
 	for _, j := range finished {
-		if hasCheckpoints[j.Id] {
+		if isCheckpointed, isStored := hasCheckpoints[j.Id]; isCheckpointed {
 			withCheckpoints = append(withCheckpoints, j)
-		} else if isLasting && (hasFiles[j.Id] || c.hasFilesOnlyOnNodes(j)) {
+		} else if isLasting && (isStored || c.hasFilesOnlyOnNodes(j)) {
 			withFiles = append(withFiles, j)
 		}
 	}
@@ -106,30 +101,37 @@ func (c *Controller) lastingWrittenVersions(limit int) map[*pb.ArtifactVersion]b
 	now := c.wallClockMS()
 	old := slices.DeleteFunc(c.writtenVersions(), func(v *pb.ArtifactVersion) bool { return !state.IsVersionExpired(v, now) })
 	slices.SortStableFunc(old, func(a, b *pb.ArtifactVersion) int { return cmp.Compare(a.UsedMs, b.UsedMs) })
-	return retainFairly(old, limit, func(v *pb.ArtifactVersion) (string, int) { return v.User, 1 })
+	surplus := findSurplus(old, limit, func(v *pb.ArtifactVersion) (string, int) { return v.User, 1 })
+	lasting := make(map[*pb.ArtifactVersion]bool, len(old))
+	for _, v := range old {
+		if !surplus[v] {
+			lasting[v] = true
+		}
+	}
+	return lasting
 }
 
 // retainJobs decides for each job whether the job is retained. A job expires if it finished before cutoffMS, or if
 // more than limit records remain. jobs must be in order of finish time.
 func retainJobs(jobs []*pb.Job, cutoffMS int64, limit int) map[string]bool {
 	recent := slices.DeleteFunc(slices.Clone(jobs), func(j *pb.Job) bool { return j.FinishedMs < cutoffMS })
-	withinLimit := retainFairly(recent, limit, func(j *pb.Job) (string, int) { return j.User, jobRecordCount(j) })
-	retained := map[string]bool{}
+	surplus := findSurplus(recent, limit, func(j *pb.Job) (string, int) { return j.User, jobRecordCount(j) })
+	retained := make(map[string]bool, len(jobs))
 	for _, j := range jobs {
-		retained[j.Id] = withinLimit[j]
+		retained[j.Id] = j.FinishedMs >= cutoffMS && !surplus[j]
 	}
 	return retained
 }
 
-// retainFairly returns the items to keep within a limit of records. The user with the most records loses the oldest
+// findSurplus returns the items that exceed a limit of records. The user with the most records loses the oldest
 // item, so one user's sweep does not displace the items of a user who has fewer. items must be sorted by age,
 // oldest first.
-func retainFairly[T comparable](items []T, limit int, describe func(T) (user string, records int)) map[T]bool {
+func findSurplus[T comparable](items []T, limit int, describe func(T) (user string, records int)) map[T]bool {
 	type share struct {
 		items   []T
 		records int
 	}
-	retained := map[T]bool{}
+	surplus := map[T]bool{}
 	byUser := map[string]*share{}
 	var shares []*share
 	total := 0
@@ -143,82 +145,14 @@ func retainFairly[T comparable](items []T, limit int, describe func(T) (user str
 		s.items = append(s.items, item)
 		s.records += records
 		total += records
-		retained[item] = true
 	}
 	for total > limit {
 		s := slices.MaxFunc(shares, func(a, b *share) int { return cmp.Compare(a.records, b.records) })
 		_, records := describe(s.items[0])
-		delete(retained, s.items[0])
+		surplus[s.items[0]] = true
 		s.items = s.items[1:]
 		s.records -= records
 		total -= records
 	}
-	return retained
-}
-
-// findLowDiskJobs returns the oldest finished jobs whose stored results cover the space that the nodes lack. It
-// spares the jobs that finished within JobRetention, and the jobs from which another job resumes. An explicit
-// retention spares all jobs.
-func (c *Controller) findLowDiskJobs() (jobs []*pb.LowDiskJob) {
-	if !c.st.Supports(stateversion.LastingResults) || c.st.SchedulerConfig().GetCheckpointRetentionMs() > 0 {
-		return nil
-	}
-	missing := map[string]int64{} // by node ID
-	for n := range c.st.Nodes() {
-		if bytes := n.LocalData.GetMissingDiskBytes(); bytes > 0 && n.State == pb.NodeState_NODE_STATE_READY {
-			missing[n.Id] = bytes
-		}
-	}
-	if len(missing) == 0 {
-		return nil
-	}
-	copies := c.resultCopiesOn(missing)
-	for j := range c.st.UnfinishedJobs() {
-		for _, needed := range []string{j.Spec.GetResume().GetJob(), j.Spec.GetService().GetWeights().GetJob()} {
-			for id := range taskconventions.JobAndParents(needed) {
-				delete(copies, id)
-			}
-		}
-	}
-	cutoffMS := c.wallClockMS() - c.cfg.JobRetention.Milliseconds()
-	for j := range c.st.FinishedJobs() {
-		if j.FinishedMs >= cutoffMS || len(jobs) == maxRecordsPerCollect {
-			break
-		}
-		i := slices.IndexFunc(copies[j.Id], func(r resultCopy) bool { return missing[r.nodeID] > 0 })
-		if i < 0 || c.waitsForEvaluations(j) {
-			continue
-		}
-		jobs = append(jobs, &pb.LowDiskJob{JobId: j.Id, NodeId: copies[j.Id][i].nodeID})
-		for _, r := range copies[j.Id] {
-			missing[r.nodeID] -= r.bytes
-		}
-	}
-	return jobs
-}
-
-// resultCopy is one node's copy of a checkpoint or of written files.
-type resultCopy struct {
-	nodeID string
-	bytes  int64
-}
-
-// resultCopiesOn returns the copies of results on the given nodes, by the ID of their resultOwner.
-func (c *Controller) resultCopiesOn(nodes map[string]int64) map[string][]resultCopy {
-	copies := map[string][]resultCopy{}
-	add := func(jobID string, nodeIDs []string, bytes int64) {
-		for _, id := range nodeIDs {
-			if nodes[id] > 0 {
-				owner := c.resultOwner(jobID)
-				copies[owner] = append(copies[owner], resultCopy{id, bytes})
-			}
-		}
-	}
-	for part := range c.st.Checkpoints() {
-		add(part.JobId, part.NodeIds, part.SizeBytes)
-	}
-	for _, v := range c.writtenVersions() {
-		add(state.WriterOfFiles(c.st, v).Id, v.NodeIds, v.SizeBytes)
-	}
-	return copies
+	return surplus
 }

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 func TestJobCleanupKeepsJobsWithRetainedCheckpoints(t *testing.T) {
@@ -113,17 +115,121 @@ func TestLowDiskDeletesOnlyEnoughOfTheOldestResults(t *testing.T) {
 	const years = 1000 * 24 * time.Hour
 	for _, c := range []struct {
 		missing, retentionMS int64
-		minAge               time.Duration
 		want                 string
 	}{{missing: 0}, {missing: 100, want: "a"}, {missing: 101, want: "ab"}, {missing: 999, want: "abc"},
-		{missing: 999, minAge: years}, {missing: 999, retentionMS: years.Milliseconds()}} {
+		{missing: 999, retentionMS: years.Milliseconds()}} {
 		st := stateWithOldResults(t, 11, c.missing, &pb.SchedulerConfig{CheckpointRetentionMs: c.retentionMS})
 		got := ""
-		for _, job := range New(Config{JobRetention: c.minAge}, st, 0).findLowDiskJobs() {
+		for _, job := range New(Config{}, st, 0).planLowDisk(nil).jobs {
 			got += job.JobId
 		}
 		if got != c.want {
-			t.Errorf("%+v: findLowDiskJobs() selected %q", c, got)
+			t.Errorf("%+v: planLowDisk() archives %q", c, got)
 		}
+	}
+}
+
+func TestLowDiskDeletesAResultOnlyIfNoOtherNodeCanKeepIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		other     *pb.LocalData
+		isDrained bool
+		hasCopy   bool // of job a
+		isMoving  bool
+		isRecent  bool
+		want      string
+	}{
+		"other copy":         {hasCopy: true, want: "delete a on n; "},
+		"both lack space":    {hasCopy: true, other: &pb.LocalData{MissingDiskBytes: 1}, want: "delete a on m; "},
+		"other has space":    {other: &pb.LocalData{SpareDiskBytes: 100}, want: "move a to m; "},
+		"younger job fits":   {other: &pb.LocalData{SpareDiskBytes: 99}, want: "move c to m; "},
+		"fetch is under way": {other: &pb.LocalData{SpareDiskBytes: 1}, isMoving: true, want: "move a to m; "},
+		"other is full":      {other: &pb.LocalData{MissingDiskBytes: 1}, want: "archive a; "},
+		"drained copy":       {hasCopy: true, isDrained: true, want: "archive b; "},
+		"recent jobs":        {hasCopy: true, isRecent: true},
+	} {
+		st := stateWithOldResults(t, 11, 100, &pb.SchedulerConfig{})
+		x := state.Begin(st, 2, st.TimeMS())
+		other := &pb.Node{Id: "m", Name: "m", State: pb.NodeState_NODE_STATE_READY, LocalData: c.other}
+		if c.isDrained {
+			other.Drain = &pb.Drain{}
+		}
+		if f := x.PutNode(other); f != nil {
+			t.Fatal(f)
+		}
+		if c.hasCopy {
+			x.PutCheckpoint(&pb.Checkpoint{JobId: "a", SizeBytes: 100, NodeIds: []string{"m", "n"}})
+		}
+		for j := range st.FinishedJobs() {
+			if c.isRecent {
+				j = state.CopyJob(j)
+				j.FinishedMs = st.TimeMS()
+				x.PutJob(j)
+			}
+		}
+		previous := map[stored.Key]string{}
+		if c.isMoving {
+			previous[stored.PartKey(&pb.Checkpoint{JobId: "a"})] = "m"
+		}
+		plan := New(Config{}, x.Commit(), 0).planLowDisk(previous)
+		got := ""
+		for _, deleted := range plan.copies {
+			got += fmt.Sprintf("delete %s on %s; ", deleted.Content.JobId, deleted.NodeId)
+		}
+		for key, node := range plan.moves {
+			got += fmt.Sprintf("move %s to %s; ", cmp.Or(key.JobID, "c"), node)
+		}
+		for _, job := range plan.jobs {
+			got += fmt.Sprintf("archive %s; ", job.JobId)
+		}
+		if got != c.want {
+			t.Errorf("%s: the plan is %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestScanOfFinishedJobsWaitsUnlessThereIsABacklog(t *testing.T) {
+	c := New(Config{}, stateWithOldResults(t, 11, 0, &pb.SchedulerConfig{CheckpointRetentionMs: 1}), 0)
+	l := &housekeepingLoop{scanAt: time.Minute}
+	if before, old, named := l.scanJobs(c, false); before != 0 || old+len(named) > 0 {
+		t.Errorf("an early scanJobs() = %d, %d, %v, want no jobs", before, old, named)
+	}
+	if _, old, _ := l.scanJobs(c, true); old != 3 {
+		t.Errorf("scanJobs() with a backlog found %d jobs, want 3", old)
+	}
+}
+
+// BenchmarkRetainedResults measures the scans of a cluster that has reached its limits of jobs with results.
+func BenchmarkRetainedResults(b *testing.B) {
+	x := state.Begin(state.New(), 1, (365 * 24 * time.Hour).Milliseconds())
+	x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 11})
+	x.PutNode(&pb.Node{Id: "n", Name: "n", State: pb.NodeState_NODE_STATE_READY, LocalData: &pb.LocalData{MissingDiskBytes: 1}})
+	for i := range maxCheckpointedJobs + maxJobsWithFiles {
+		j := &pb.Job{Id: fmt.Sprint("j-", i), User: fmt.Sprint(i % 100), Spec: &pb.JobSpec{Name: "j"}, SubmitIndex: 1}
+		j.SubmitOrdinal = x.NextSubmitOrdinal()
+		j.State = pb.JobState_JOB_STATE_PENDING
+		x.PutJob(state.CopyJob(j))
+		j.State = pb.JobState_JOB_STATE_CANCELLED
+		j.FinishedMs = int64(i + 1)
+		if i >= maxCheckpointedJobs {
+			j.FilesNotice = "only on a node"
+		} else {
+			x.PutCheckpoint(&pb.Checkpoint{JobId: j.Id, SizeBytes: 1, NodeIds: []string{"n"}})
+		}
+		x.PutJob(j)
+		if i < maxOldWrittenVersions {
+			x.PutArtifactVersion(&pb.ArtifactVersion{Artifact: state.WrittenFilesArtifact(j, 0), Version: 1, JobId: j.Id, KeepMs: 1})
+		}
+	}
+	c := New(Config{}, x.Commit(), 0)
+	for name, scan := range map[string]func(){
+		"jobs":     func() { c.findExpiredJobs() },
+		"versions": func() { c.findExpiredVersions() },
+		"low disk": func() { c.planLowDisk(nil) },
+	} {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				scan()
+			}
+		})
 	}
 }

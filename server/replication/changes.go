@@ -85,6 +85,9 @@ func (p *Planner) updateNode(id string) {
 	if change.affectsPlans {
 		p.invalidateNode(id)
 	}
+	if change.hasMoreSpace {
+		p.invalidateOpenPlans()
+	}
 	if !change.affectsOtherHolders {
 		return
 	}

@@ -129,6 +129,10 @@ func (p *Planner) planJob(id string, now Time) *jobPlan {
 		if plan.tiers != nil {
 			plan.tiers[stored.PartKey(a.Part)] = a.Tier
 		}
+		if p.moves[stored.PartKey(a.Part)] != "" {
+			plan.fetches = append(plan.fetches, p.moveFetches(stored.FromWire(a.Part), a.Part.NodeIds)...)
+			continue
+		}
 		for _, node := range a.NewHolders {
 			plan.fetches = append(plan.fetches, fetch{node, stored.FromWire(a.Part)})
 		}

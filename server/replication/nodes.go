@@ -2,6 +2,7 @@ package replication
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -134,6 +135,7 @@ func (t *nodeTable) endWaits(now time.Duration) (ids []string) {
 // nodeChange describes the effect of a change to a node.
 type nodeChange struct {
 	affectsPlans bool
+	hasMoreSpace bool
 	// The node's copies now count differently for the other holders, or have another address.
 	affectsOtherHolders bool
 }
@@ -161,6 +163,7 @@ func (t *nodeTable) setRecord(id string, record *pb.Node, st *state.State) nodeC
 	t.removeIfUnused(id)
 
 	var change nodeChange
+	change.hasMoreSpace = lacksSpace(old.record, math.MaxInt64) && !lacksSpace(record, old.record.LocalData.SpareDiskBytes+1)
 	change.affectsOtherHolders = old.source != n.source || state.IsNodeInService(old.record) != state.IsNodeInService(record)
 	change.affectsPlans = old.isFinishing != n.isFinishing || !isSameForPlans(old.record, record)
 	if change.affectsPlans {

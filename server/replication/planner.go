@@ -42,6 +42,7 @@ type Planner struct {
 	content *state.ContentIndex
 	nodes   nodeTable
 	stalls  replicaStalls
+	moves   map[stored.Key]string // see SetMoves
 	// A record of each artifact, by name. Only its owner and its queue are kept current.
 	artifacts map[string]*pb.Artifact
 
@@ -138,7 +139,7 @@ func (p *Planner) Plan(now Time) (done bool) {
 			return false
 		}
 		key := p.staleVersions.pop()
-		p.setVersionPlan(key, p.planVersion(key), now)
+		p.setVersionPlan(key, p.planVersion(key, now), now)
 	}
 	return true
 }

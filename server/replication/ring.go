@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
 )
@@ -30,6 +31,7 @@ type replicaRing struct {
 	shift     int
 	multiRack bool     // the targets span more than one rack
 	gangNodes []string // by rank
+	isOld     bool     // see state.HasOldResults
 
 	fetchers map[stored.Key]string // the node that the previous plan chose for a part
 	// IDs of the targets that hold or fetch any part of a rank, starting with those of the newest part.
@@ -48,6 +50,7 @@ func newReplicaRing(input tierPlanInput) *replicaRing {
 		ringIndex:     map[string]int{},
 		multiRack:     input.MultiRack,
 		gangNodes:     input.GangNodes,
+		isOld:         state.HasOldResults(input.Job, input.NowMS),
 		fetchers:      map[stored.Key]string{},
 		holdersByRank: map[int32][]string{},
 		load:          map[string]int{},
@@ -133,6 +136,9 @@ func (r *replicaRing) pickTarget(part *pb.Checkpoint, stalled []string) string {
 		return r.findPeer(part, fits, math.MaxInt)
 	}
 	fetcher := r.fetchers[stored.PartKey(part)]
+	if r.isOld {
+		search = r.targets.withSpace(search, part.NodeIds, nil, part.SizeBytes)
+	}
 	id := r.targets.pickNewHolder(part.NodeIds, r.wanted, stalled, r.targets.preferNodes([]string{fetcher}, search))
 	r.addHolder(part.Rank, id)
 	return id

@@ -66,6 +66,7 @@ func (p *Planner) planFromScratch(now Time) *Planner {
 		fresh.nodes.get(id).awaitedUntil = p.nodes.get(id).awaitedUntil
 	}
 	fresh.stalls.stalled = p.stalls.stalled
+	fresh.moves = p.moves
 	for _, id := range slices.Sorted(maps.Keys(p.jobs)) {
 		fresh.setJobPlan(id, &jobPlan{copying: p.jobs[id].copying, fetches: p.jobs[id].fetches}, now)
 		fresh.staleJobs.push(id)

@@ -41,7 +41,7 @@ func (plan *versionPlan) isSpareOn(nodeID string, v *pb.ArtifactVersion) bool {
 
 // planVersion returns the plan for an artifact version, or nil if the version needs none. It changes no
 // plan.
-func (p *Planner) planVersion(key stored.Key) *versionPlan {
+func (p *Planner) planVersion(key stored.Key, now Time) *versionPlan {
 	v := p.st.ArtifactVersion(key.Artifact, key.Version)
 	if len(v.GetNodeIds()) == 0 {
 		return nil
@@ -50,6 +50,9 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 	class := contentClass{isVersion: true, queue: p.artifacts[v.Artifact].GetQueue()}
 	if v.SitePart != nil {
 		return p.planSitePart(v, class)
+	}
+	if p.moves[key] != "" { // no copy is spare, so that the new copy stays until the leader has deleted the old one
+		return &versionPlan{fetches: p.moveFetches(versionRef(v), v.NodeIds)}
 	}
 	if len(v.NodeIds) == wanted && p.nodes.hasCopiesInService(class, v.NodeIds, wanted) {
 		return nil
@@ -63,6 +66,9 @@ func (p *Planner) planVersion(key stored.Key) *versionPlan {
 	if !hasEnough && p.HasSource(v) && !v.Volume.GetDeferred() {
 		ref := versionRef(v)
 		search := targets.preferNodes(p.preferredHolders(v), targets.searchFrom(peerSeed(v)))
+		if p.isOldResult(v, now.UnixMS) {
+			search = targets.withSpace(search, v.NodeIds, p.nodes.fetchers[key], v.SizeBytes)
+		}
 		if id := targets.pickNewHolder(v.NodeIds, wanted, p.stalls.stalledNodes(ref.Key), search); id != "" {
 			plan.fetches = []fetch{{id, ref}}
 		}

@@ -3,9 +3,12 @@ package pools
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -44,6 +47,40 @@ func TestUnstoredFilesKeepTheirHostUntilForced(t *testing.T) {
 	}
 	c.MustRun("nodes", "rm", host, "--force")
 	c.waitForHosts(0, "")
+}
+
+func TestOldUnstoredFilesDoNotKeepTheirHost(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1)
+	c.setPool("--max", "1")
+	c.write("train.yaml", "name: train\nresources: {gpus: 1}\ncommand: truncate --size 257M model\n")
+	c.MustRun("run", "--wait", filepath.Join(c.commands, "train.yaml"))
+	c.WaitForOutput("keeps 1 unused host with 1 GPU", "status")
+	host := filepath.Join(c.hosts, c.calls("create")[0])
+
+	// The agent reads the end of a task again after a restart.
+	pid, err := os.ReadFile(filepath.Join(host, "pid"))
+	c.Must(err)
+	cmdline, err := os.ReadFile("/proc/" + strings.TrimSpace(string(pid)) + "/cmdline")
+	c.Must(err)
+	exitFile := filepath.Join(host, "data", "tasks", "train-1.e1.r0", "exit.json")
+	exit, err := os.ReadFile(exitFile)
+	c.Must(err)
+	ended := fmt.Sprintf(`"ended_ms":%d`, time.Now().Add(-8*24*time.Hour).UnixMilli())
+	c.Must(os.WriteFile(exitFile, regexp.MustCompile(`"ended_ms": ?\d+`).ReplaceAll(exit, []byte(ended)), 0o600))
+	const restart = `old=$(cat pid); kill $old; while grep -qa agent /proc/$old/cmdline; do sleep 0.05; done
+		setsid "$@" >>log 2>&1 &
+		echo $! >pid`
+	agentArgs := strings.Split(strings.TrimSuffix(string(cmdline), "\x00"), "\x00")[1:]
+	cmd := exec.CommandContext(c.Ctx, "sh", append([]string{"-c", restart, "sh", filepath.Join(c.Bin, "llmos")}, agentArgs...)...)
+	cmd.Dir = host
+	c.Must(cmd.Run())
+
+	c.waitForHosts(0, "")
+	const want = "deleted the files of rank 0 in attempt 1, because a node pool keeps an unused host for such files for at most 7 days"
+	if why := c.MustRun("why", "train"); !strings.Contains(why, want) {
+		t.Errorf("llmos why printed %q, want %q", why, want)
+	}
 }
 
 func TestPartialSaveSurvivesItsHost(t *testing.T) {
