@@ -25,6 +25,13 @@ func TestFinishedCheckpointsAreRecognizedByFilesAndNames(t *testing.T) {
 	complete := with(dir, func(s *Entry) { s.Complete = true })
 	overwriting := with(complete, func(s *Entry) { s.Overwriting = true })
 	open := func() bool { return true }
+	whole := func() FileEnd { return endPresent }
+	cut := func() FileEnd { return endMissing }
+	last := with(dir, func(s *Entry) { s.Name, s.OldestChange = "last", at(7) })
+	mixed := with(last, func(s *Entry) { s.OldestChange = at(-60) })
+	crashed := func(second int, previous Shape, end func() FileEnd) Evidence {
+		return Evidence{Task: TaskInterrupted, Now: at(second), WasKilled: true, HasCheckpoint: true, Previous: previous, CheckEnd: end}
+	}
 	for _, c := range []struct {
 		name     string
 		seen     Entry
@@ -65,6 +72,16 @@ func TestFinishedCheckpointsAreRecognizedByFilesAndNames(t *testing.T) {
 		{"directory with fewer files", dir, Evidence{Now: at(99), Previous: Shape{4, 1000}}, false},
 		{"reused directory", dir, Evidence{Now: at(99), Reused: true, Previous: Shape{3, 1000}}, false},
 		{"directory without a step", with(dir, func(s *Entry) { s.Name = "runs" }), Evidence{Task: TaskSucceeded}, false},
+		{"shrunk file that has its end", file, crashed(8, Shape{1, 1500}, whole), true},
+		{"small file that an exception may have ended", file, crashed(8, Shape{1, 9000}, whole), false},
+		{"grown file that lacks its end", file, crashed(99, Shape{1, 500}, cut), false},
+		{"last, first save of a killed task", last, Evidence{Task: TaskInterrupted, Now: at(8), WasKilled: true}, true},
+		{"last, first save, early", last, Evidence{Now: at(50)}, false},
+		{"last, first save, late", last, Evidence{Now: at(53)}, true},
+		{"last, overwritten", last, Evidence{Now: at(18), Reused: true, HasCheckpoint: true, Previous: last.Shape}, true},
+		{"last, overwritten before a kill", last, crashed(10, last.Shape, nil), true},
+		{"last, with a file of the previous save", mixed, crashed(40, last.Shape, nil), false},
+		{"last, with a cut file", last, crashed(40, Shape{3, 1200}, nil), false},
 		{"incomplete directory", with(dir, func(s *Entry) { s.IncompleteReason = "x" }), Evidence{Task: TaskSucceeded}, false},
 		{"framework directory", complete, Evidence{Now: at(10), Reused: true}, true},
 		{"framework directory that is being overwritten", overwriting, Evidence{Now: at(99), Reused: true}, false},

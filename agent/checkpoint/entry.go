@@ -18,6 +18,7 @@ type Entry struct {
 	Name          string
 	IsDir         bool
 	HasDoneMarker bool      // the entry is a directory, and doneMarker was written after all other files
+	HasOldMarker  bool      // a file was written after doneMarker
 	ChangeTime    time.Time // ctime of the entry itself
 	WriteTime     time.Time // time of the latest write to the entry or to anything under it
 	OldestChange  time.Time // oldest ctime of the files in a directory; zero for a file

@@ -52,6 +52,8 @@ type Evidence struct {
 	// IsOpenForWriting reports whether a process can still write to a file of the entry. The call is
 	// expensive, so IsFinished makes it last.
 	IsOpenForWriting func() bool
+	// CheckEnd calls CheckFileEnd for an entry that is a file. It may be nil.
+	CheckEnd func() FileEnd
 }
 
 // IsFinished reports whether an entry is one complete save. If the evidence is insufficient, the
@@ -99,8 +101,8 @@ func IsFinished(s Entry, e Evidence) bool {
 func isUnknownFormatFinished(s Entry, e Evidence, settled func(time.Duration) bool) bool {
 	looksWhole := !s.Shape.isSmallerThan(e.Previous)
 	switch {
-	case s.IsDir && !s.HasStep(): // such a directory may contain anything
-		return false
+	case s.IsDir && !s.HasStep():
+		return isUnnumberedDirFinished(s, e, settled)
 	case e.Task == TaskSucceeded:
 		return true
 	case s.IsDir && e.Reused: // some files may still be from the earlier save
@@ -114,7 +116,7 @@ func isUnknownFormatFinished(s Entry, e Evidence, settled func(time.Duration) bo
 	case e.WasLeftOpen: // the writer may have been killed with a file open
 		return false
 	case e.Task == TaskInterrupted:
-		crash := crashEvidence{wasKilled: e.WasKilled, wasQuiet: e.Now.Sub(s.LastChange()) >= shortSettleDelay}
+		crash := e.describeCrash(s)
 		if e.Previous.Files > 0 {
 			return crash.matches(s.Shape, e.Previous)
 		}
@@ -130,18 +132,60 @@ func isUnknownFormatFinished(s Entry, e Evidence, settled func(time.Duration) bo
 	return !s.HasStep() && settled(shrunkSettleDelay)
 }
 
+// isUnnumberedDirFinished implements isUnknownFormatFinished for a directory such as last, which the script
+// may overwrite file by file.
+func isUnnumberedDirFinished(s Entry, e Evidence, settled func(time.Duration) bool) bool {
+	looksLikeSave := (s.HasWeights || isSaveDirName(s.Name)) && s.Shape.Bytes > 0
+	switch {
+	case !looksLikeSave, s.HasOldMarker, e.TaskAnnounces, e.WasLeftOpen:
+		return false
+	case e.Task == TaskSucceeded: // without an earlier save, the directory is a written file
+		return e.Previous.Files > 0
+	case e.Previous.Files == 0 && s.Shape.Files == 1 && (e.Task == TaskRunning || e.WasKilled): // the save may have just begun
+		return false
+	case !e.HasCheckpoint && e.Task != TaskRunning:
+		return true
+	}
+	// A file of the previous save is older than the other files by the time between two saves.
+	isOneSave := s.WriteTime.Sub(s.OldestChange) < e.Now.Sub(s.WriteTime)
+	switch {
+	case !isOneSave:
+		return false
+	case e.Previous.Files == 0:
+		return !e.HasCheckpoint && settled(shrunkSettleDelay)
+	case e.Task == TaskRunning:
+		return !s.Shape.isSmallerThan(e.Previous) && settled(SettleDelay)
+	}
+	return e.describeCrash(s).matches(s.Shape, e.Previous)
+}
+
+func (e Evidence) describeCrash(s Entry) crashEvidence {
+	return crashEvidence{wasKilled: e.WasKilled, wasQuiet: e.Now.Sub(s.LastChange()) >= shortSettleDelay, checkEnd: e.CheckEnd}
+}
+
 // crashEvidence describes the end of a task that did not exit in order.
 type crashEvidence struct {
 	wasKilled bool // see Evidence.WasKilled
 	wasQuiet  bool // the task lived for shortSettleDelay after the last write to the save
+
+	checkEnd func() FileEnd // checks the files of a new size; may be nil
 }
 
 // matches reports whether a save in an unknown format may replace the previous save.
 func (c crashEvidence) matches(shape, previous Shape) bool {
+	if shape == previous || shape.Files < previous.Files {
+		return shape == previous
+	}
+	end := endUnknown
+	if c.checkEnd != nil {
+		end = c.checkEnd()
+	}
 	switch {
-	case shape.isSmallerThan(previous):
+	case end == endPresent: // after an exception, a library still writes the end of the file
+		return c.wasQuiet || shape.Bytes >= previous.Bytes/2
+	case end == endMissing, shape.isSmallerThan(previous):
 		return false
-	case shape == previous, c.wasQuiet:
+	case c.wasQuiet:
 		return true
 	}
 	return !c.wasKilled && shape.Bytes >= previous.Bytes

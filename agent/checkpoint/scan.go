@@ -126,6 +126,7 @@ func (e *Entry) summarizeTree(root chunk.Root, dir string, limit int) {
 		_, _ = io.WriteString(digest, fingerprint(stat))
 	}
 	e.HasDoneMarker = !markedAt.IsZero() && !lastFileWrite.After(markedAt)
+	e.HasOldMarker = !markedAt.IsZero() && !e.HasDoneMarker
 	e.Fingerprint.Tree = string(digest.Sum(nil))
 }
 

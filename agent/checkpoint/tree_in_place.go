@@ -2,13 +2,14 @@ package checkpoint
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"llmos/transport/savetree"
 )
 
 // This file accepts the in-place saves that get no quiet period, because the task overwrites them too soon
-// or crashes. The sizes and the order of the files must show that such a save is whole.
+// or crashes. The sizes or formats of the files, and their order, must show that such a save is whole.
 
 // fileClockSlack exceeds the resolution of file times.
 const fileClockSlack = 20 * time.Millisecond
@@ -53,6 +54,7 @@ func (p *treePlanner) isWholeWithoutQuiet(it *treeItem) bool {
 		return false
 	}
 	crash := crashEvidence{wasKilled: p.obs.WasKilled, wasQuiet: p.hasLived(it, shortSettleDelay)}
+	crash.checkEnd = func() FileEnd { return p.checkResizedFiles(it) }
 	if expected := p.expectedShape(it); expected.Files > 0 {
 		return crash.matches(it.changed, expected)
 	}
@@ -75,12 +77,43 @@ func (p *treePlanner) isWholeWhileRunning(it *treeItem) bool {
 	case seen.written != it.Written || !isDue:
 		return false
 	case !it.rewrites:
-		return seen.repeats && !it.isDir() && p.isBetweenSaves(it)
+		return !it.isDir() && p.isBetweenSaves(it) && (seen.repeats || seen.count > 1 && p.checkResizedFiles(it) == endPresent)
 	case seen.repeats && !it.isDir(), it.changed == p.expectedShape(it):
 		return true
 	}
+	if end := p.checkResizedFiles(it); end != endUnknown {
+		crash := crashEvidence{wasQuiet: p.hasLived(it, shortSettleDelay), checkEnd: func() FileEnd { return end }}
+		return crash.matches(it.changed, p.expectedShape(it))
+	}
 	// A script can close a file and append to it, so a save of a new size gets more time.
 	return !it.isSmaller(p.expectedShape(it)) && it.Written-it.Began >= int64(SettleDelay)
+}
+
+// checkResizedFiles checks the end of each written file whose size differs from that in the previous save. The
+// result is endPresent only if all those files have their end.
+func (p *treePlanner) checkResizedFiles(it *treeItem) FileEnd {
+	state := p.pendingFor(it.Path)
+	if state.endChecked == it.fingerprint {
+		return state.end
+	}
+	sizes := map[string]int64{}
+	if before := p.predecessor(it); before != nil {
+		for _, f := range before.Files {
+			sizes[it.Path+strings.TrimPrefix(f.Path, before.Path)] = f.Size
+		}
+	}
+	state.endChecked = it.fingerprint
+	state.end = endPresent
+	for _, n := range it.nodes {
+		size, existed := sizes[n.path]
+		if !n.id.Mode.IsRegular() || isLogName(n.name()) || existed && size == n.id.Size {
+			continue
+		}
+		if state.end = CheckFileEnd(p.dir.Root, p.dir.join(n.path)); state.end != endPresent {
+			break
+		}
+	}
+	return state.end
 }
 
 // isBetweenSaves reports whether the task has paused for longer than it took to write the files of an

@@ -129,7 +129,9 @@ type pendingState struct {
 	reported string // the skip reason that the user has seen
 	writing  bool   // the servers know that this rank is adding to a stored shard
 
-	versions fileVersions
+	versions   fileVersions
+	endChecked string // the entry had this fingerprint when checkResizedFiles set end
+	end        FileEnd
 
 	head    []byte // the first bytes of a file
 	size    int64

@@ -182,6 +182,7 @@ func (sv *Saver) gatherEvidence(f checkpointCandidate, all []checkpointCandidate
 			return path.Dir(next.path) == path.Dir(f.path) && next.Succeeds(f.Entry)
 		}),
 		WasLeftOpen: sv.peekState(f.path).seenOpen == f.Fingerprint,
+		CheckEnd:    func() checkpoint.FileEnd { return checkpoint.CheckFileEnd(sv.rootAndRelPath(f.path)) },
 		IsOpenForWriting: func() bool {
 			open := checkpoint.IsOpenForWriting(sv.rootAndRelPath(f.path))
 			if open {

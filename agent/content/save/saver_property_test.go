@@ -237,7 +237,7 @@ func (s *savingScript) saveIndex(c *pb.Checkpoint) int {
 		return -1
 	}
 	i := slices.IndexFunc(s.finished, func(save finishedSave) bool { return maps.Equal(save.files, files) })
-	if i < 0 && s.isTornFirstFile(c) {
+	if i < 0 && s.isTornFirstSave(c) {
 		return -1
 	}
 	if i < 0 {
@@ -249,9 +249,10 @@ func (s *savingScript) saveIndex(c *pb.Checkpoint) int {
 	return i
 }
 
-// isTornFirstFile reports whether a checkpoint is a file that the kill may have cut short, and that replaces no checkpoint.
-func (s *savingScript) isTornFirstFile(c *pb.Checkpoint) bool {
-	return s.killIn == 0 && !s.style.isDir && s.style.signal != finishedByRename && len(s.reports) == 1 && s.reports[0] == c
+// isTornFirstSave reports whether a checkpoint is a save that the kill may have cut short, and that replaces no checkpoint.
+func (s *savingScript) isTornFirstSave(c *pb.Checkpoint) bool {
+	mayBeTorn := !s.style.isDir || !s.style.numbered && s.style.signal != finishedByLayout
+	return s.killIn == 0 && mayBeTorn && s.style.signal != finishedByRename && len(s.reports) == 1 && s.reports[0] == c
 }
 
 // resumedSaveIndex checks every stored checkpoint, and returns the index of the save that the servers
@@ -284,7 +285,7 @@ func (s *savingScript) checkNewestSaveIsStored(want int) {
 
 // TestStoredCheckpointNeverMixesFilesOfDifferentSaves draws how a script saves, where it pauses and where it is killed.
 // Every stored checkpoint must be exactly one finished save of the step under which it is stored, and
-// the job must resume from the newest stored save. Only a job without a checkpoint can get a torn file.
+// the job must resume from the newest stored save. Only a job without a checkpoint can get a torn save.
 func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 	base := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {

@@ -22,3 +22,16 @@ kill -9 $$
 	l.runCLI("run", "--follow", "--retries", "4", "--checkpoint-path", "out", "--", "sh", "train.sh").
 		checkOutput(0, "attempt 2 finds [33]", "attempt 3 finds [33]", "attempt 4 finds [33]", "attempt 5 finds [66]")
 }
+
+func TestCrashKeepsInPlaceDirectoryWithoutCheckpointPath(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.writeProjectFiles("train.sh", `test "$LLMOS_EPOCH" = 1 || exec grep -r . "$LLMOS_RESUME"
+mkdir "$LLMOS_CHECKPOINT_DIR/last"
+for step in 1 2; do
+	echo "step $step" | tee "$LLMOS_CHECKPOINT_DIR/last/model.dat" >"$LLMOS_CHECKPOINT_DIR/last/optimizer.dat"
+done
+exit 1
+`)
+	l.writeProjectFiles("job.yaml", "{name: train, code: upload, command: sh train.sh, retries: 1, checkpoint: {keep: 2}}")
+	l.runCLI("run", "--follow", "job.yaml").checkOutput(0, "model.dat:step 2", "optimizer.dat:step 2")
+}
