@@ -156,8 +156,9 @@ func (e *taskExit) saveOutputs(ctx context.Context) {
 	stored := e.exit
 	var isRead atomic.Bool
 	warn := func(reason string) { e.post(taskWarningEvent{a.GetTask().GetId(), reason}) }
+	notify := func(text string) { e.post(inputWarningEvent{e.taskID(), text}) }
 	err := e.readResults(ctx, a, func() bool { return !isRead.Load() }, func(ctx context.Context) {
-		waitForServers := e.results.ReadOutputs(ctx, a, parts, warn)
+		waitForServers := e.results.ReadOutputs(ctx, a, parts, warn, notify)
 		isRead.Store(true)
 		stored = waitForServers(stored)
 	})

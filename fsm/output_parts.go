@@ -11,8 +11,9 @@ import (
 
 // This file records the parts of merged outputs. A part exists until its attempt ends.
 
-// outputPartRetentionMS limits the life of a part that has outlived its job.
-const outputPartRetentionMS = 24 * 60 * 60 * 1000
+// outputPartRetentionMS makes a part a temporary version, which no external store gets. The time exceeds the
+// life of any attempt, because the output would lack an expired part.
+const outputPartRetentionMS = 10 * 365 * 24 * 60 * 60 * 1000
 
 // isOutputPart reports whether v is the part of a live task on the given node.
 func (a *applier) isOutputPart(nodeID string, v *pb.ArtifactVersion) bool {

@@ -11,10 +11,12 @@ import (
 	"math/rand/v2"
 	"os"
 	"path"
+	"slices"
 	"time"
 
 	"llmos/agent/taskfs"
 	"llmos/proto/util/ctxtime"
+	"llmos/transport/chunk"
 )
 
 const (
@@ -31,6 +33,10 @@ const (
 // job, which can belong to another team.
 var ErrHeld = errors.New("another running job has an output at, above or below the same real path, so the jobs would store each other's files; " +
 	"wait for that job, choose another path, or use --code upload")
+
+// ErrNotReservable indicates that a task can change an output, but cannot write a lease.
+var ErrNotReservable = errors.New("the task cannot create a file in the output or in the working directory, " +
+	"so llmos cannot keep other jobs from writing the same path; make the directory writable, free disk space, or use --code upload")
 
 // A Lease is a file that reserves an output for one job.
 type Lease struct {
@@ -49,7 +55,7 @@ type Request struct {
 	OnTakeover func()
 }
 
-// Acquire reserves an output. If the task cannot write a lease, Acquire only checks for other
+// Acquire reserves an output. If the output is read-only, Acquire only checks for other
 // leases, and returns nil. It waits for at most twice the Duration.
 func (v View) Acquire(ctx context.Context, r Request) (*Lease, error) {
 	place, err := v.locate(r.Output)
@@ -62,6 +68,9 @@ func (v View) Acquire(ctx context.Context, r Request) (*Lease, error) {
 		lease, now := v.create(place, r)
 		others, err := v.findConflicts(ctx, place, r, now)
 		if err == nil && len(others) == 0 {
+			if lease == nil && v.canChange(ctx, path.Join(v.Workdir, r.Output), maxSearchDepth) {
+				return nil, ErrNotReservable
+			}
 			return lease, nil
 		}
 		if lease != nil {
@@ -84,6 +93,22 @@ func (v View) Acquire(ctx context.Context, r Request) (*Lease, error) {
 		}
 	}
 	return nil, ErrHeld
+}
+
+// canChange reports whether the task can write to any existing file or directory of an output.
+func (v View) canChange(ctx context.Context, name string, depth int) bool {
+	if v.Base.IsWritable(name) {
+		return true
+	}
+	if depth == 0 || ctx.Err() != nil {
+		return false
+	}
+	children, _ := chunk.ReadDirNames(v.Base, name, maxLeasesPerDir) // name may be a file
+	return slices.ContainsFunc(children, func(child string) bool {
+		child = path.Join(name, child)
+		info, err := v.Base.Lstat(child)
+		return err == nil && info.Mode()&fs.ModeSymlink == 0 && v.canChange(ctx, child, depth-1)
+	})
 }
 
 // create writes a lease in the first writable directory. It also returns the file system's time, so

@@ -121,3 +121,23 @@ func TestLeasesOfSeveralUsers(t *testing.T) {
 		t.Error("a user blocks a directory in which only another user can write")
 	}
 }
+
+func TestOnlyReadOnlyOutputNeedsNoLease(t *testing.T) {
+	var user *syscall.Credential
+	if os.Geteuid() == 0 {
+		user = &syscall.Credential{Uid: 65534, Gid: 65534}
+	}
+	top := t.TempDir()
+	must(t, errors.Join(os.Chmod(path.Dir(top), 0o755), os.Mkdir(top+"/out", 0o755), os.WriteFile(top+"/out/model", nil, 0o444)))
+	must(t, errors.Join(os.Chmod(top+"/out", 0o555), os.Chmod(top, 0o555)))
+	t.Cleanup(func() { must(t, errors.Join(os.Chmod(top, 0o755), os.Chmod(top+"/out", 0o755))) })
+	v := openView(t, user, top)
+	request := Request{Output: "out", Job: "a"}
+	if lease, err := v.Acquire(t.Context(), request); lease != nil || err != nil {
+		t.Errorf("a read-only output has the lease %v and the error %v, want neither", lease, err)
+	}
+	must(t, os.Chmod(top+"/out/model", 0o666))
+	if _, err := v.Acquire(t.Context(), request); !errors.Is(err, ErrNotReservable) {
+		t.Errorf("an output with a writable file has the error %v, want %v", err, ErrNotReservable)
+	}
+}

@@ -266,3 +266,10 @@ func (d *Dir) removeAt(parent int, name string, depth int) error {
 		}
 	}
 }
+
+// IsWritable reports whether the user can write to an existing file or directory.
+func (d *Dir) IsWritable(name string) bool {
+	return d.do("access", name, true, func(dir int, last string) error {
+		return unix.Faccessat(dir, last, unix.W_OK, unix.AT_EACCESS)
+	}) == nil
+}

@@ -127,6 +127,7 @@ type Controller struct {
 	openingSessions    []string            // node IDs of sessions that are not live yet, in arrival order
 	dirtySessions      []string            // node IDs of sessions whose assignments may have changed
 	hasDispatchBacklog bool                // the last step left dirty sessions that it could have updated
+	stoppedMergers     []string            // IDs of stopped tasks that wait for the parts of their outputs
 	gangsToCheck       map[string]bool     // IDs of jobs with newly ready tasks
 
 	loops []loop
@@ -253,6 +254,7 @@ func (c *Controller) syncView() {
 		c.planner.SetState(c.st)
 		c.releaseOrphans()
 		c.applyStateChanges(c.view.syncFromState(c.st))
+		c.wakeStoppedMergers()
 	}
 }
 

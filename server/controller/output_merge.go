@@ -54,6 +54,9 @@ func (c *Controller) assignOutputMerge(k *agentTask, a *pb.Assignment, job *pb.J
 	switch k.sentMerge {
 	case mergeWaiting:
 		a.OutputMerge = &pb.OutputMerge{}
+		if a.Task.Desired == pb.TaskDesired_TASK_DESIRED_STOP && !slices.Contains(c.stoppedMergers, a.Task.Id) {
+			c.stoppedMergers = append(c.stoppedMergers, a.Task.Id)
+		}
 	case mergeReady:
 		a.OutputMerge = &pb.OutputMerge{Ready: true, Parts: c.listOutputParts(job, a.Task)}
 	}
@@ -93,4 +96,19 @@ func (c *Controller) wakeOutputMergers(reports []*pb.TaskReport, index uint64) {
 			s.minStateIndex = max(s.minStateIndex, index)
 		}
 	}
+}
+
+// wakeStoppedMergers schedules a check of the stopped tasks whose wait for parts is over. In an ending attempt, the
+// loss of a task causes no report, and may change neither the job nor the attempt.
+func (c *Controller) wakeStoppedMergers() {
+	c.stoppedMergers = slices.DeleteFunc(c.stoppedMergers, func(id string) bool {
+		t := c.st.Task(id)
+		if t != nil && c.findMergePhase(t) == mergeWaiting {
+			return false
+		}
+		if s := c.sessions[t.GetNodeId()]; s != nil {
+			c.markSessionDirty(s)
+		}
+		return true
+	})
 }

@@ -59,6 +59,17 @@ func Overwrite(from, to string) error {
 	})
 }
 
+// Add moves the entries of the directory from into the directory to. It calls conflict for each entry that to
+// has with other content. name is the path of that entry in both directories.
+func Add(from, to string, conflict func(name string) error) error {
+	return moveTree(from, to, ".", func(from, to, name string) error {
+		if haveSameContent(from, to) {
+			return nil
+		}
+		return conflict(name)
+	})
+}
+
 // RemoveOthers removes the entries of dir that the directory model lacks, or has with another type.
 func RemoveOthers(model, dir string) error {
 	return filepath.WalkDir(dir, func(name string, entry fs.DirEntry, err error) error {

@@ -1,5 +1,5 @@
-// Package arraymerge combines the outputs of an array's indices, or of a role's tasks, in one directory. Of
-// several files with one path, the file of the newest version stays, and the caller learns of the conflict.
+// Package arraymerge combines the outputs of an array's indices, or of a role's tasks, in one directory. The
+// caller learns of each path that has different content in several parts.
 package arraymerge
 
 import (

@@ -228,8 +228,7 @@ func (r *treeRestore) removeStale(tree *savetree.Index) error {
 			q.IdleUntil = r.manager.Now().Add(time.Hour)
 		}
 	}
-	mayBeOwn := a.GetCheckpoint().GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || a.GetCheckpoint().GetMemoryEveryMs() > 0
-	q.OwnOnly = mayBeOwn && a.GetAttempt().GetWorldSize() > 1 && r.isLasting
+	q.OwnOnly = taskdir.MayRestoreOwnPart(a.GetCheckpoint()) && a.GetAttempt().GetWorldSize() > 1 && r.isLasting
 	stale, foreign, err := checkpoint.FindStale(r.task.TreeDir(r.dir.Root, r.dir.Path), q)
 	if err != nil {
 		return err

@@ -2,20 +2,18 @@ package save
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
+	"maps"
 	"path"
 	"path/filepath"
 	"slices"
 
+	"llmos/agent/content/taskdir"
 	"llmos/agent/exec"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/util/atomicfile"
 	"llmos/transport/chunk"
+	"llmos/transport/savetree"
 )
 
 // This file finds the files of a merged output that a task has not changed. Every rank starts with its own
@@ -40,18 +38,26 @@ func (res *Results) RecordInitialFiles(ctx context.Context, a *pb.Assignment) er
 	}
 	for _, out := range outputs {
 		stamps, err := res.stampOutput(ctx, a, out)
+		if hasRestoredOnlyOwnPart(a) { // no other task has these files, so they count as written
+			maps.DeleteFunc(stamps, func(name, _ string) bool {
+				return savetree.IsWithin(path.Join(out.GetPath(), name), path.Clean(a.GetCheckpoint().GetPath()))
+			})
+		}
 		if err != nil || len(stamps) == 0 { // without a record, all files count as changed
 			continue
 		}
-		data, err := json.Marshal(stamps)
-		if err != nil {
-			return err
-		}
-		if err := atomicfile.Write(res.initialFilesPath(a, out), data, 0o600); err != nil {
+		if err := writeRecord(res.initialFilesPath(a, out), stamps); err != nil {
 			return err
 		}
 	}
 	return ctx.Err()
+}
+
+// hasRestoredOnlyOwnPart reports whether a task has resumed from its rank's part of a checkpoint, without the other parts.
+func hasRestoredOnlyOwnPart(a *pb.Assignment) bool {
+	resumed := a.GetResume().GetCheckpoint()
+	isOwn := resumed != nil && resumed.Rank == a.GetTask().GetRank() && len(a.GetResumeParts()) == 0
+	return isOwn && taskdir.MayRestoreOwnPart(a.GetCheckpoint())
 }
 
 func (res *Results) initialFilesPath(a *pb.Assignment, out *pb.OutputSpec) string {
@@ -60,14 +66,8 @@ func (res *Results) initialFilesPath(a *pb.Assignment, out *pb.OutputSpec) strin
 
 // findUnchangedFiles returns the initial files and directories of an output in which nothing has been written.
 func (res *Results) findUnchangedFiles(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec) (fileStamps, error) {
-	data, err := os.ReadFile(res.initialFilesPath(a, out))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
 	var initial fileStamps
-	if err := json.Unmarshal(data, &initial); err != nil {
+	if found, err := readRecord(res.initialFilesPath(a, out), &initial); !found {
 		return nil, err
 	}
 	now, err := res.stampOutput(ctx, a, out)

@@ -2,18 +2,14 @@ package save
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"sync"
 
 	"llmos/agent/outputlease"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/ctxtime"
 )
 
@@ -72,18 +68,13 @@ func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting, warn func(str
 		if err != nil {
 			return fmt.Errorf("cannot use output %s: %w", out.GetPath(), err)
 		}
-		if lease == nil {
-			warn("cannot reserve output " + out.GetPath() + ", because its directories are not writable; the output can include the files of another job")
+		if lease == nil { // the task cannot change the output
 			continue
 		}
 		held[i] = *lease
 		go l.hold(*lease)
 	}
-	data, err := json.Marshal(held)
-	if err != nil {
-		return err
-	}
-	return atomicfile.Write(l.results.leaseListPath(a), data, 0o600)
+	return writeRecord(l.results.leaseListPath(a), held)
 }
 
 // leaseHolder identifies a job. Clusters that share a file system can have the same job IDs.
@@ -177,12 +168,6 @@ func (res *Results) leaseListPath(a *pb.Assignment) string {
 
 // readLeaseList returns the task's leases by the index of the output.
 func (res *Results) readLeaseList(a *pb.Assignment) (held map[int]outputlease.Lease, err error) {
-	data, err := os.ReadFile(res.leaseListPath(a))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	err = json.Unmarshal(data, &held)
+	_, err = readRecord(res.leaseListPath(a), &held)
 	return held, err
 }

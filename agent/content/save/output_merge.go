@@ -4,19 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
-	"strconv"
+	"strings"
 
 	"llmos/agent/checkpoint"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/transport/arraymerge"
 	"llmos/transport/chunk"
 )
 
 // This file merges the files that the tasks of a role write to one output. Each task but the first stores
-// its new files as a part. The first task adds the parts to its own files.
+// its new files as a part. The first task adds the parts to its own files. If several ranks wrote one path, the
+// lowest rank's file keeps the path, and each different file is a variant with a rank suffix.
 
 // A lostPartError indicates that no node has provided a part. Another attempt can succeed.
 type lostPartError struct{ error }
@@ -79,6 +82,7 @@ func (res *Results) storeMergedOutput(
 	p.manifest, err = res.waitForSpace(ctx, p.spec, warn, func() (*chunk.Manifest, error) {
 		return res.manager.Store.AddGenerated(ctx, merge.name, size, func(dest string) error { return merge.write(ctx, dest) })
 	})
+	p.notice = merge.describeVariants()
 	return p, err
 }
 
@@ -106,38 +110,45 @@ type outputMerge struct {
 	own       *chunk.Manifest // nil if the first task has not created the output
 	unchanged fileStamps      // the files of own that the first task has not written
 	parts     []*pb.OutputPart
+
+	replaced map[string]bool // the unchanged files that a part has replaced
+	variants []string        // the paths that have a rank suffix
 }
 
-// write creates the merged file or directory at dest.
+// write creates the merged file or directory at dest. The parts are in the order of their ranks.
 func (m *outputMerge) write(ctx context.Context, dest string) error {
 	tmp, err := os.MkdirTemp(filepath.Dir(dest), "parts-")
 	if err != nil {
 		return err
 	}
 	merged := filepath.Join(tmp, "merged")
-	if err := os.Mkdir(merged, 0o700); err != nil {
+	if m.own != nil {
+		err = m.stage(ctx, m.own.Digest(), merged)
+	} else {
+		err = os.Mkdir(merged, 0o700)
+	}
+	if err != nil {
 		return err
 	}
-	for i, part := range m.parts {
-		dir := filepath.Join(tmp, strconv.Itoa(i))
+	m.replaced = map[string]bool{}
+	m.variants = nil
+	for _, part := range m.parts {
+		dir := filepath.Join(tmp, "part")
 		if err := m.stagePart(ctx, part, dir); err != nil {
 			return err
 		}
-		if err := moveInto(merged, dir, fmt.Sprint("rank ", part.Rank)); err != nil {
+		if err := m.removeReplacedFiles(merged, dir); err != nil {
+			return err
+		}
+		if err := arraymerge.Add(dir, merged, func(name string) error { return m.addVariant(dir, merged, name, part.Rank) }); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(dir); err != nil {
 			return err
 		}
 	}
-	if m.own != nil {
-		dir := filepath.Join(tmp, "own")
-		if err := m.stage(ctx, m.own.Digest(), dir); err != nil {
-			return err
-		}
-		if err := m.removeReplacedFiles(dir, merged); err != nil {
-			return err
-		}
-		if err := moveInto(merged, dir, "the first task"); err != nil {
-			return err
-		}
+	if entries, _ := os.ReadDir(merged); len(entries) > 1 { // the output is a file, and has variants
+		return os.Rename(merged, dest)
 	}
 	return os.Rename(filepath.Join(merged, m.name), dest)
 }
@@ -164,31 +175,46 @@ func (m *outputMerge) stage(ctx context.Context, d chunk.Digest, dir string) err
 	return os.Rename(staged, filepath.Join(dir, m.name))
 }
 
-// removeReplacedFiles removes the unchanged files from ownDir that another task has written.
-func (m *outputMerge) removeReplacedFiles(ownDir, mergedDir string) error {
-	own, err := os.OpenRoot(ownDir)
+// removeReplacedFiles removes the first task's unchanged files from mergedDir if partDir has the same paths.
+func (m *outputMerge) removeReplacedFiles(mergedDir, partDir string) error {
+	if len(m.unchanged) == 0 {
+		return nil
+	}
+	merged, err := os.OpenRoot(mergedDir)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = own.Close() }()
-	for name, stamp := range m.unchanged {
-		name = filepath.Join(m.name, name)
-		if _, err := os.Lstat(filepath.Join(mergedDir, name)); err == nil && stamp != dirStamp {
-			_ = own.Remove(name) // a file that stays is reported as a conflict
+	defer func() { _ = merged.Close() }()
+	top := filepath.Join(partDir, m.name)
+	return filepath.WalkDir(top, func(file string, _ fs.DirEntry, err error) error {
+		name := path.Join(".", strings.TrimPrefix(file, top))
+		if stamp := m.unchanged[name]; stamp != "" && stamp != dirStamp && !m.replaced[name] {
+			m.replaced[name] = true
+			_ = merged.Remove(path.Join(m.name, name)) // if the file stays, the part's file becomes a variant
 		}
-	}
-	return nil
+		return err
+	})
 }
 
-// moveInto moves the entries of dir into merged. writer names the task that wrote the entries.
-func moveInto(merged, dir, writer string) error {
-	merger := arraymerge.Merger{Parts: make([]arraymerge.Part, 1)}
-	if err := merger.Move(merged, func(int) string { return dir }); err != nil {
-		return err
+// addVariant moves an entry of a rank's part next to the lower rank's entry of the same name. The suffix follows
+// the extension, so that a pattern such as *.safetensors matches only one copy of a file.
+func (m *outputMerge) addVariant(partDir, mergedDir, name string, rank int32) error {
+	variant := name
+	for {
+		if _, err := os.Lstat(filepath.Join(mergedDir, variant)); err != nil {
+			break
+		}
+		variant += fmt.Sprint(".rank-", rank)
 	}
-	if conflicts := merger.Conflicts.Describe(); conflicts != "" {
-		return fmt.Errorf("%s and another task wrote %s; write each path from one rank, or set the output's field ranks to first or each",
-			writer, conflicts)
+	m.variants = append(m.variants, variant)
+	return os.Rename(filepath.Join(partDir, name), filepath.Join(mergedDir, variant))
+}
+
+// describeVariants returns a notice about the variants, or "" if the output has none.
+func (m *outputMerge) describeVariants() string {
+	if len(m.variants) == 0 {
+		return ""
 	}
-	return nil
+	return fmt.Sprintf("several ranks wrote one path with different content, so the output has %s with a rank suffix, such as %q",
+		humanize.Plural(len(m.variants), "path"), m.variants[0])
 }

@@ -41,6 +41,7 @@ type pendingOutput struct {
 	spec        *pb.OutputSpec
 	manifest    *chunk.Manifest // pinned in the store
 	buildInputs []*pb.BuildInput
+	notice      string // for the job's owner
 }
 
 // ReadOutputs stores the declared outputs of a successful task. waitForServers then waits without a
@@ -49,9 +50,9 @@ type pendingOutput struct {
 //
 // An output that cannot be stored fails the task, and the servers then learn of no output. parts are
 // the files of the role's other tasks. warn is called while waiting for disk space, and with the progress
-// of a large output.
+// of a large output. notify receives the notices about stored outputs.
 func (res *Results) ReadOutputs(
-	ctx context.Context, a *pb.Assignment, parts []*pb.OutputPart, warn func(reason string),
+	ctx context.Context, a *pb.Assignment, parts []*pb.OutputPart, warn, notify func(text string),
 ) (waitForServers func(exec.Exit) exec.Exit) {
 	var pending []pendingOutput
 	defer func() {
@@ -65,6 +66,9 @@ func (res *Results) ReadOutputs(
 			return func(end exec.Exit) exec.Exit { return res.failForOutput(ctx, a, out, err, end) }
 		}
 		pending = append(pending, p)
+		if p.notice != "" {
+			notify(p.notice)
+		}
 	}
 	for _, out := range a.OutputParts {
 		m, err := res.storePart(ctx, a, out, warn)

@@ -3,7 +3,6 @@ package save
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -19,7 +18,6 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 )
@@ -113,11 +111,7 @@ func (res *Results) recordOutput(ctx context.Context, a *pb.Assignment, root *ta
 			return nil
 		}
 	}
-	record, err := json.Marshal(earlierFiles{OfOthers: history.filesOfOthers(), Lost: history.lostFilesOfWriter()})
-	if err != nil {
-		return err
-	}
-	if err := atomicfile.Write(recordPath, record, 0o600); err != nil {
+	if err := writeRecord(recordPath, earlierFiles{OfOthers: history.filesOfOthers(), Lost: history.lostFilesOfWriter()}); err != nil {
 		return err
 	}
 	if len(scan.files) > 0 && !scan.hasFineTimes { // a write within the same second would be invisible
@@ -179,15 +173,9 @@ func (res *Results) selectOmittedFiles(ctx context.Context, a *pb.Assignment, i 
 // For every job, it returns an error if the output lacks a file of an earlier attempt.
 func (res *Results) findEarlierFiles(ctx context.Context, a *pb.Assignment, i int, root *taskfs.Dir, output string) (map[string]bool, error) {
 	none := map[string]bool{}
-	data, err := os.ReadFile(res.earlierFilesPath(a, i))
-	if errors.Is(err, fs.ErrNotExist) {
-		return none, nil
-	} else if err != nil {
-		return nil, err
-	}
 	var earlier earlierFiles
-	if err := json.Unmarshal(data, &earlier); err != nil {
-		return nil, err
+	if found, err := readRecord(res.earlierFilesPath(a, i), &earlier); !found {
+		return none, err
 	}
 	storesAll := a.GetArrayCount() == 0
 	if storesAll && len(earlier.Lost) == 0 {

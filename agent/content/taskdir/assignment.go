@@ -26,6 +26,11 @@ func SavesPerRank(spec *pb.CheckpointSpec) bool {
 	return spec.GetRanks() == pb.CheckpointRanks_CHECKPOINT_RANKS_EACH
 }
 
+// MayRestoreOwnPart reports whether a rank of the job can resume without the files of the other ranks.
+func MayRestoreOwnPart(spec *pb.CheckpointSpec) bool {
+	return spec.GetRestore() == pb.CheckpointRestore_CHECKPOINT_RESTORE_OWN || spec.GetMemoryEveryMs() > 0
+}
+
 // IsInteractive reports whether a task is a shell or a notebook in a private working directory.
 func IsInteractive(a *pb.Assignment) bool {
 	return a.GetRole().GetWorkdir() == "" && taskconventions.IsInteractive(a.GetRole().GetCommand(), a.GetRole().GetPorts())

@@ -3,9 +3,11 @@ package laptop
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/rig"
 )
 
 func TestOutputHasCopiesOfLinkedFiles(t *testing.T) {
@@ -89,19 +91,50 @@ func TestOutputMergesTheFilesOfAllRanks(t *testing.T) {
 	}
 }
 
-func TestRanksThatDisagreeOrFailPublishNothing(t *testing.T) {
+func TestOutputKeepsTheFileOfEachRankThatWritesOnePath(t *testing.T) {
 	l := startLaptop(t, 2)
-	run := func(name, script string) commandResult {
-		return l.runCLI("run", "--wait", "--name", name, "-n", "2", "--retries", "0", "--save", "out=model", "--", "sh", "-c", script)
-	}
-	run("clash", "mkdir out; echo rank-$RANK >out/weights").checkOutput(1)
-	l.runCLI("why", "clash").checkOutput(0, `1 path with different content, such as "out/weights"`, "ranks to first or each")
-	for _, rank := range []string{"0", "1"} {
+	l.writeProjectFiles("out/log", "stale\n")
+	for name, job := range map[string]struct {
+		output, script string
+		want           []string
+	}{
+		"all":    {"out", "echo rank-$RANK >out/log", []string{"out/log:rank-0", "out/log.rank-1:rank-1", "out/log.rank-2:rank-2"}},
+		"others": {"out", "test $RANK = 0 || echo rank-$RANK >out/log", []string{"out/log:rank-1", "out/log.rank-2:rank-2", "!stale"}},
+		"file":   {"net.pt", "echo rank-$RANK >net.pt", []string{"net.pt:rank-0", "net.pt.rank-1:rank-1", "net.pt.rank-2:rank-2"}},
+	} {
+		l.runCLI("run", "--wait", "--name", name, "-n", "3", "--save", job.output+"="+name, "--", "sh", "-c", job.script).
+			checkOutput(0, "with a rank suffix")
 		dir := t.TempDir()
-		l.runCLI("pull", "--rank", rank, "clash", dir).checkOutput(0)
-		l.runProgram("", "grep", "-r", ".", dir).checkOutput(0, "out/weights:rank-"+rank)
+		l.runCLI("data", "pull", name, dir).checkOutput(0)
+		l.runProgram("", "grep", "-r", ".", dir).checkOutput(0, job.want...)
 	}
+	l.runCLI("run", "--follow", "--input", "file", "--", "sh", "-c", "cat $LLMOS_INPUTS/file/net.pt").checkOutput(0, "rank-0")
+}
 
+func TestOutputHasTheShardsThatOnlyTheirRanksRestored(t *testing.T) {
+	l := startLaptop(t, 2)
+	l.writeProjectFiles("train.sh", `test "$LLMOS_EPOCH" = 1 || exit 0
+mkdir -p out/step-1
+echo "shard $RANK" >out/step-1/shard-$RANK.dat
+echo "@llmos checkpoint step=1 path=out/step-1"
+exec sleep 600
+`)
+	for _, restore := range []string{"own", "all"} {
+		const spec = "{name: %s, count: 2, code: upload, command: sh train.sh, checkpoint: {path: out, ranks: each, restore: %[1]s}, " +
+			"outputs: [{path: out, artifact: %[1]s}]}"
+		l.writeProjectFiles("job.yaml", fmt.Sprintf(spec, restore))
+		l.runCLI("run", "job.yaml").checkOutput(0)
+		l.WaitForJob(restore, "a checkpoint", func(v *pb.JobView) bool { return v.Job.SavedStep == 1 })
+		l.runCLI("update", restore, "--requeue").checkOutput(0)
+		l.runCLI("wait", restore).checkOutput(0)
+		dir := t.TempDir()
+		l.runCLI("data", "pull", restore, dir).checkOutput(0)
+		l.runProgram("", "grep", "-r", ".", dir).checkOutput(0, "shard-0.dat:shard 0", "shard-1.dat:shard 1", "!.rank-")
+	}
+}
+
+func TestStoppedJobPublishesNoOutputOfItsFirstRank(t *testing.T) {
+	l := startLaptop(t, 2)
 	l.runCLI("run", "--name", "late", "-n", "2", "--save", "out=model", "--",
 		"sh", "-c", "test $RANK = 0 || exec sleep 600; echo weights >out; echo written").checkOutput(0)
 	l.WaitForLog("late", "written")
@@ -128,4 +161,42 @@ func TestInputOmitsNoDependency(t *testing.T) {
 	read("web", "cleaned").checkOutput(0)
 	read("books", "web").
 		checkOutput(6, "input data would omit the output of job books-1, because job web-1 published the same artifact")
+}
+
+// startWaitingMerge runs a job with one task on each node, and returns the agents by rank when the program of rank 0 has
+// exited. In the first attempt, the other ranks ignore the stop signal and run until the file release exists.
+func startWaitingMerge(t *testing.T, nodes int) (l *laptop, release string, agents []*rig.Process) {
+	l = startLaptop(t, nodes, "--cpu", "1")
+	release = filepath.Join(publicTempDir(t), "release")
+	l.writeProjectFiles("train.sh", `trap '' TERM
+mkdir out
+echo "attempt $LLMOS_EPOCH" >out/shard-$RANK
+echo "rank $RANK has written"
+while [ "$RANK" != 0 ] && [ "$LLMOS_EPOCH" = 1 ] && [ ! -e "$1" ]; do sleep 0.1; done
+`)
+	l.runCLI("run", "--name", "train", "-n", fmt.Sprint(nodes), "--cpu", "1", "--save", "out=model", "--", "sh", "train.sh", release).
+		checkOutput(0)
+	for rank := range nodes {
+		l.WaitForLog("train", fmt.Sprintf("rank %d has written", rank))
+		task := fmt.Sprintf("train-1.e1.r%d", rank)
+		agents = append(agents, l.Agents[slices.IndexFunc(l.Agents, func(p *rig.Process) bool { return p.HasTask(task) })])
+	}
+	return l, release, agents
+}
+
+func TestMergeContinuesAfterRestartOfFirstAgent(t *testing.T) {
+	l, release, agents := startWaitingMerge(t, 2)
+	agents[0].Kill()
+	l.Must(agents[0].Start())
+	writeFiles(t, filepath.Dir(release), filepath.Base(release), "")
+	l.runCLI("wait", "train").checkOutput(0)
+	l.runCLI("data", "pull", "model", "got").checkOutput(0)
+	l.runProgram("", "grep", "-r", ".", "got").checkOutput(0, "shard-0:attempt 1", "shard-1:attempt 1")
+}
+
+func TestMergeEndsWhenNodeIsLostDuringStop(t *testing.T) {
+	l, _, agents := startWaitingMerge(t, 2)
+	l.runCLI("update", "train", "--requeue").checkOutput(0)
+	agents[1].KillHost()
+	l.WaitForJob("train", "the end of the attempt", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_PENDING })
 }
