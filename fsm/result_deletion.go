@@ -37,6 +37,8 @@ func (a *applier) deleteResults(job *pb.Job, lowDiskNodes map[string]string) {
 	nodeID := cmp.Or(lowDiskNodes[job.Id], lowDiskNodes[job.Parent])
 	isAtLimit := false
 	switch {
+	case state.IsPoolWaitOver(a.txn.Node(nodeID), a.txn.TimeMS()):
+		cause = "a node pool waited 7 days to release node " + a.nodeName(nodeID) + ", and no other node could store the results"
 	case nodeID != "":
 		cause = "less than 10% of the disk of node " + a.nodeName(nodeID) + " was free"
 	case retentionMS > 0 && a.txn.TimeMS()-job.FinishedMs >= retentionMS:

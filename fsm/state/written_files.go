@@ -50,6 +50,12 @@ func HasOldResults(job *pb.Job, nowMS int64) bool {
 	return IsJobFinished(job.GetState()) && nowMS-job.FinishedMs >= taskconventions.WrittenFilesRetention.Milliseconds()
 }
 
+// IsPoolWaitOver reports whether a pool has tried to release the host of n for so long that old results give way to the
+// release. n may be nil.
+func IsPoolWaitOver(n *pb.Node, nowMS int64) bool {
+	return n.GetDrain().GetForPool() && nowMS-n.Drain.SinceMs >= taskconventions.WrittenFilesRetention.Milliseconds()
+}
+
 // WrittenFileVersions iterates over the versions of all artifacts with written files.
 func (s *State) WrittenFileVersions() iter.Seq[*pb.ArtifactVersion] {
 	return s.versions.recordsWithPrefix([]byte(taskconventions.WrittenFilesPrefix))

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -17,6 +18,8 @@ import (
 //  1. A node deletes the copies that another node also has.
 //  2. A node with space fetches the other results, so that step 1 of the next plan applies to them.
 //  3. If no node has the space for a result, the job is archived and loses its results.
+//
+// The same steps empty a node whose host a pool would otherwise rent without end.
 
 const (
 	// lowDiskInterval is the time between two plans. It lets the nodes delete the content and report their free space again.
@@ -53,7 +56,9 @@ type lowDiskPlanner struct {
 func (c *Controller) planLowDisk(previous map[stored.Key]string) lowDiskPlan {
 	p := &lowDiskPlanner{c: c, missing: map[string]int64{}, spare: map[string]int64{}}
 	for n := range c.st.Nodes() {
-		if bytes := n.LocalData.GetMissingDiskBytes(); bytes > 0 && n.State == pb.NodeState_NODE_STATE_READY {
+		if state.IsPoolWaitOver(n, c.wallClockMS()) && !c.hasLastCopyOfLastingData(n.Id) {
+			p.missing[n.Id] = math.MaxInt64
+		} else if bytes := n.LocalData.GetMissingDiskBytes(); bytes > 0 && n.State == pb.NodeState_NODE_STATE_READY {
 			p.missing[n.Id] = bytes
 		} else if state.IsNodeInService(n) {
 			p.receivers = append(p.receivers, n)
@@ -71,6 +76,18 @@ func (c *Controller) planLowDisk(previous map[stored.Key]string) lowDiskPlan {
 		p.archiveJobs()
 	}
 	return p.lowDiskPlan
+}
+
+// hasLastCopyOfLastingData reports whether a node has an artifact version that never expires, and that no node in service
+// has. A pool keeps such a node, so the deletion of results would save nothing.
+func (c *Controller) hasLastCopyOfLastingData(nodeID string) bool {
+	for v := range c.st.NodeArtifacts(nodeID) {
+		hasCopy := slices.ContainsFunc(v.NodeIds, func(id string) bool { return state.IsNodeInService(c.st.Node(id)) })
+		if !hasCopy && (v.KeepMs == 0 || v.Pin != nil) {
+			return true
+		}
+	}
+	return false
 }
 
 func (p *lowDiskPlanner) lacksSpace(nodeID string) bool { return p.missing[nodeID] > 0 }
@@ -149,8 +166,8 @@ func (p *lowDiskPlanner) pickReceiver(r *storedResult) (best string) {
 // isLastCopy reports whether no node with space has a result. A drained or unreachable node can return to service.
 func (p *lowDiskPlanner) isLastCopy(r *storedResult) bool {
 	return !slices.ContainsFunc(r.holders, func(id string) bool {
-		n := p.c.st.Node(id)
-		return n.GetLocalData().GetMissingDiskBytes() == 0 && n.GetState() != pb.NodeState_NODE_STATE_LOST
+		_, needsSpace := p.missing[id]
+		return !needsSpace && p.c.st.Node(id).GetState() != pb.NodeState_NODE_STATE_LOST
 	})
 }
 
@@ -178,7 +195,9 @@ func (p *lowDiskPlanner) archiveJobs() {
 		}
 		for _, deleted := range byOwner[r.owner] {
 			for _, id := range deleted.holders {
-				p.missing[id] -= deleted.bytes
+				if p.lacksSpace(id) {
+					p.missing[id] -= deleted.bytes
+				}
 			}
 		}
 		delete(byOwner, r.owner)

@@ -187,6 +187,28 @@ func TestLowDiskDeletesAResultOnlyIfNoOtherNodeCanKeepIt(t *testing.T) {
 	}
 }
 
+func TestResultsKeepAPoolHostForALimitedTime(t *testing.T) {
+	for _, c := range []struct {
+		days      int64
+		hasOutput bool
+		archived  int
+	}{{6, false, 0}, {7, false, 3}, {7, true, 0}} {
+		st := stateWithOldResults(t, 11, 0, &pb.SchedulerConfig{})
+		x := state.Begin(st, 2, st.TimeMS())
+		node := state.CopyNode(st.Node("n"))
+		node.Drain = &pb.Drain{ForPool: true, SinceMs: st.TimeMS() - c.days*dayMS}
+		if f := x.PutNode(node); f != nil {
+			t.Fatal(f)
+		}
+		if c.hasOutput {
+			x.PutArtifactVersion(&pb.ArtifactVersion{Artifact: "model", Version: 1, NodeIds: []string{"n"}})
+		}
+		if jobs := New(Config{}, x.Commit(), 0).planLowDisk(nil).jobs; len(jobs) != c.archived {
+			t.Errorf("%+v: planLowDisk() archives %v", c, jobs)
+		}
+	}
+}
+
 func TestScanOfFinishedJobsWaitsUnlessThereIsABacklog(t *testing.T) {
 	c := New(Config{}, stateWithOldResults(t, 11, 0, &pb.SchedulerConfig{CheckpointRetentionMs: 1}), 0)
 	l := &housekeepingLoop{scanAt: time.Minute}

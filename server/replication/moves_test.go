@@ -20,7 +20,8 @@ func TestOldResultsAreCopiedOnlyToNodesWithSpace(t *testing.T) {
 	setSpare(nodes[2], 99)
 	job := &pb.Job{Id: "old", SubmitIndex: 1, State: pb.JobState_JOB_STATE_PENDING, Spec: &pb.JobSpec{Name: "old"}}
 	part := &pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 1, WorldSize: 1, ManifestSha256: digestOf(1), SizeBytes: 100, NodeIds: nodes[:1]}
-	files := &pb.ArtifactVersion{Artifact: state.WrittenFilesArtifact(job, 0), Version: 1, JobId: job.Id, SizeBytes: 100, NodeIds: nodes[:1]}
+	files := &pb.ArtifactVersion{Artifact: state.WrittenFilesArtifact(job, 0), Version: 1, JobId: job.Id, SizeBytes: 100}
+	files.NodeIds = nodes[:1]
 	c.edit(func(x *state.Txn) {
 		c.check(x.PutJob(state.CopyJob(job)))
 		job.State = pb.JobState_JOB_STATE_CANCELLED
