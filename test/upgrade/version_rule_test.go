@@ -20,15 +20,21 @@ import (
 )
 
 // TestUpgradeWaitsForReleasedAgentsAndServesReleasedClients upgrades a cluster with one server. The CLI and
-// the gateway stay at the previous release throughout.
+// the gateway stay at the previous release throughout. Two teams keep their logins, API keys, jobs and services.
 func TestUpgradeWaitsForReleasedAgentsAndServesReleasedClients(t *testing.T) {
 	old, bin := binariesOfBase(t, isPreviousRelease)
-	c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none", Timing: "fast",
-		CopyBinaries: true, NoSharedDir: true}, upgradeTimeout)
+	c, gateway := startClusterForTeams(t, rig.Config{Bin: old, Servers: 1, Agents: 2, Devices: "none", Timing: "fast",
+		CopyBinaries: true, NoSharedDir: true})
 	r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 	first, second := c.Agents[0], c.Agents[1]
 	runOn := func(job string, node *rig.Process) {
 		c.MustRun("run", "--name", job, "--cpu", "10m", "--where", "node = "+node.Name, "--workdir", "/", "--", "true")
+	}
+	red, blue := startTeam(c, gateway, "red", first), startTeam(c, gateway, "blue", second)
+	c.MustRun("access", "close")
+	checkTeams := func() {
+		red.checkIntact(blue)
+		blue.checkIntact(red)
 	}
 
 	r.restartWithBinary(c.Servers[0], r.current)
@@ -42,8 +48,13 @@ func TestUpgradeWaitsForReleasedAgentsAndServesReleasedClients(t *testing.T) {
 		t.Errorf("llmos upgrade finish returned %v, want an error that names only %s", err, second.Name)
 	}
 	r.checkStateVersion(compat.PreviousRelease)
+	checkTeams()
 	r.restartWithBinary(second, r.current)
 	c.WaitForStdout(fmt.Sprintf("state version %d, the newest", fsm.StateVersion), "upgrade")
+	c.MustRun("upgrade", "finish")
+	c.WaitForStdout("on\n", "config", "get", "security.multi_team")
+	checkTeams()
+	red.checkStartsNewWork()
 
 	late, err := c.AddAgent(c.Ctx, 2) // runs the released binary
 	c.Must(err)
