@@ -86,7 +86,7 @@ func allOf(a, b *pb.Expr) *pb.Expr {
 	return &pb.Expr{Expr: &pb.Expr_All{All: &pb.ExprList{Of: []*pb.Expr{a, b}}}}
 }
 
-// GatewayPort is the name of the port on which a job's first task forwards to the gateways.
+// GatewayPort is the name of the port on which each task of a job forwards to the gateways.
 const GatewayPort = "llmos-gateway"
 
 // ReplicaPort returns the name of the port on which a job's first task forwards to one replica slot

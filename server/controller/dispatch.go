@@ -369,9 +369,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			allIndices := indices.Whole(parent.Spec.Array)
 			a.ArrayIndex, a.ArrayCount, a.ArrayMin, a.ArrayMax = j.ArrayIndex, int32(allIndices.Count()), allIndices.Min(), allIndices.Max()
 		}
-		if i := slices.IndexFunc(j.GetSpec().GetRoles(), func(r *pb.RoleSpec) bool { return r.Name == t.Role }); i >= 0 {
-			a.Role = j.Spec.Roles[i]
-		}
+		a.Role = taskRole(j, t)
 		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray(), s.inventory)
 		a.Framework, a.Group = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a)
 		a.Slurm = j.GetSpec().GetSlurm() != nil

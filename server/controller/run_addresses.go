@@ -11,8 +11,8 @@ import (
 	"llmos/server/gateway/routes"
 )
 
-// This file gives a job's tasks stable addresses for the job's services. The addresses are ports of
-// the job's first task, whose shim forwards each connection to a gateway or to a replica.
+// This file gives a job's tasks stable addresses for the job's services. The shim of each task
+// forwards one port to the gateways. The shim of the job's first task also forwards ports to the replicas.
 
 // serviceAccess returns the addresses of j's services for the task t, or nil if j has no services.
 func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
@@ -23,26 +23,30 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 	first := c.st.Task(state.TaskID(t.JobId, t.Epoch, 0))
 	access := &pb.ServiceAccess{}
 	access.Key, _ = c.serviceKey(j.Id)
-	forward := func(name string, to *pb.PortForward) (addr string) {
-		to.Port = namedPort(c.st, first, j.Spec.Roles[0], name)
+	forward := func(from *pb.Task, name string, to *pb.PortForward) (addr string) {
+		to.Port = namedPort(c.st, from, taskRole(j, from), name)
 		if to.Port == 0 {
 			return ""
 		}
-		if t.Rank == 0 {
+		if t.Rank == from.GetRank() {
 			access.Forwards = append(access.Forwards, to)
 		}
-		return rankaddr.Join(taskHost(c.st, first), to.Port)
+		return rankaddr.Join(taskHost(c.st, from), to.Port)
 	}
 	// The shim encrypts the connections to the gateways, so the tasks need no CA file.
 	gateways := &pb.PortForward{Targets: gatewayAddrs(c.GatewayURLs()), GatewayCa: c.gatewayCA()}
-	access.GatewayUrl = "http://" + forward(subjobs.GatewayPort, gateways)
+	addr := forward(t, subjobs.GatewayPort, gateways) // the key must not leave the task's host unencrypted
+	if addr == "" {                                   // a job from before state version 11 has the port only in its first role
+		addr = forward(first, subjobs.GatewayPort, gateways)
+	}
+	access.GatewayUrl = "http://" + addr
 	// Other queues on the host could reach the replicas of an isolated queue through a forwarded port.
 	isolated := state.RulesForQueue(c.st, state.JobQueue(j.Spec)).Isolated != ""
 	for i, service := range services {
 		addrs := &pb.ServiceAddresses{Name: service.Serving.Owner.Name, JobId: service.Id}
 		for slot, id := range service.Serving.Owner.Slots {
 			if !isolated && slices.Contains(j.Spec.Roles[0].Ports, subjobs.ReplicaPort(i, slot)) {
-				addrs.Replicas = append(addrs.Replicas, forward(subjobs.ReplicaPort(i, slot), c.forwardToReplica(id)))
+				addrs.Replicas = append(addrs.Replicas, forward(first, subjobs.ReplicaPort(i, slot), c.forwardToReplica(id)))
 			}
 		}
 		access.Services = append(access.Services, addrs)
@@ -51,6 +55,16 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 		access.ClientHosts = runHosts(c.st, j)
 	}
 	return access
+}
+
+// taskRole returns the role of the task t of j, or nil if j has no such role.
+func taskRole(j *pb.Job, t *pb.Task) *pb.RoleSpec {
+	for _, role := range j.GetSpec().GetRoles() {
+		if role.Name == t.GetRole() {
+			return role
+		}
+	}
+	return nil
 }
 
 // forwardToReplica returns a forward without its port. The forward has no target until the replica has started.
@@ -95,7 +109,12 @@ func (c *Controller) resendGateways() {
 	if urls, ca := c.GatewayURLs(), c.gatewayCA(); !slices.Equal(urls, c.services.gatewayURLs) || ca != c.services.gatewayCA {
 		c.services.gatewayURLs, c.services.gatewayCA = urls, ca
 		for id := range c.services.byID { // unordered: dirty sessions are sorted later
-			c.notifyRunOwner(id)
+			owner := c.st.Job(state.RunOwnerID(c.st.Job(id)))
+			for t := range c.st.JobTasks(owner.GetId(), owner.GetEpoch()) {
+				if s := c.sessions[t.NodeId]; s != nil {
+					c.markSessionDirty(s)
+				}
+			}
 		}
 	}
 }

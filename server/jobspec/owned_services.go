@@ -106,8 +106,11 @@ func (vl *validator) checkOwnedServices(s *pb.JobSpec) {
 		vl.addErrorf("services", "a job array, sweep or cron job cannot have services").Hint("submit one job for each run")
 	case isElastic || s.OnFailure == pb.OnFailure_ON_FAILURE_REPLACE:
 		vl.addErrorf("services", "a job with services must have a fixed number of tasks, and must restart all of them after a failure").Hint("use a single count, and omit on_failure")
-	case len(s.Roles) > 0 && len(s.Roles[0].GetPorts()) >= limits.Ports && !slices.Contains(s.Roles[0].Ports, subjobs.GatewayPort):
-		vl.addErrorf("roles[0].ports", "a job with services needs one more port than the role's %d ports", limits.Ports)
+	}
+	for i, r := range s.Roles {
+		if len(r.GetPorts()) >= limits.Ports && !slices.Contains(r.Ports, subjobs.GatewayPort) {
+			vl.addErrorf(fmt.Sprintf("roles[%d].ports", i), "a job with services needs one more port than the role's %d ports", limits.Ports)
+		}
 	}
 	var names []string
 	tasks := countTasks(s)
@@ -166,16 +169,18 @@ func (vl *validator) checkServiceReferences(s *pb.JobSpec, urls []string) {
 	}
 }
 
-// AddServicePorts adds ports to the first role for the stable addresses of the job's services. A
-// service gets no replica addresses if the role cannot have that many ports. The spec must be valid,
+// AddServicePorts adds the gateway port to each role, and the ports for the replica addresses to the first role. A
+// service gets no replica addresses if that role cannot have that many ports. The spec must be valid,
 // and its roles must have their final order.
 func AddServicePorts(spec *pb.JobSpec) {
 	if len(spec.Services) == 0 {
 		return
 	}
+	for _, role := range spec.Roles {
+		removeServicePorts(role)
+		role.Ports = append(role.Ports, subjobs.GatewayPort)
+	}
 	role := spec.Roles[0]
-	removeServicePorts(role)
-	role.Ports = append(role.Ports, subjobs.GatewayPort)
 	for i, service := range spec.Services {
 		if slots := int(service.Service.ReplicasMin); len(role.Ports)+slots <= limits.Ports {
 			for slot := range slots {
