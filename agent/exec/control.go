@@ -138,6 +138,13 @@ func (b *statusBroadcaster) close() {
 	b.wg.Wait()
 }
 
+// isClosed reports whether close was called, which means that the task has ended.
+func (b *statusBroadcaster) isClosed() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.closing
+}
+
 // serveConn streams statuses to c and passes requests from c to handle, until b is closed or the
 // peer disconnects. It does not block.
 func (b *statusBroadcaster) serveConn(c net.Conn, handle func(controlRequest)) {

@@ -27,7 +27,10 @@ type ReplicaGuard struct {
 	Key     []byte           `json:"key,omitempty"`
 	Private cgroup.PortRules `json:"private"`
 	// If true, LLMOS_HOST is a loopback address, and the task also starts where the port filter is unavailable.
-	OnLoopback bool `json:"on_loopback,omitempty"`
+	OnLoopback  bool `json:"on_loopback,omitempty"`
+	ServicePort int  `json:"service_port,omitempty"` // the private port that receives the service's requests
+	// If true, the task continues although other hosts can reach ServicePort. The agent listens only on loopback.
+	MayStayOpen bool `json:"may_stay_open,omitempty"`
 }
 
 // startGuard connects the clients that have the key to the task's private ports until stop is called.
@@ -72,9 +75,14 @@ func (g ReplicaGuard) dialTask(client net.Conn, port int) (net.Conn, error) {
 }
 
 // protectPorts attaches the port filter to the cgroup with the given name, if the task is a replica.
+// Where that filter is unavailable, protectPorts starts confineListeners.
 func (s *shim) protectPorts(group string) *startError {
 	guard := s.spec.Guard
-	if len(guard.Private.Ports) == 0 || group == "" || os.Geteuid() != 0 {
+	if len(guard.Private.Ports) == 0 {
+		return nil
+	}
+	if group == "" || os.Geteuid() != 0 {
+		go s.confineListeners()
 		return nil
 	}
 	err := cgroup.DetectHierarchies().ProtectPorts(group, s.spec.Cgroup, guard.Private)
@@ -85,7 +93,8 @@ func (s *shim) protectPorts(group string) *startError {
 		return nil
 	}
 	if guard.OnLoopback {
-		fmt.Fprintln(os.Stderr, "shim: cannot filter the connections to the replica:", err)
+		fmt.Fprintln(os.Stderr, "shim: cannot attach the port filter:", err)
+		go s.confineListeners()
 		return nil
 	}
 	const format = "the task was not started, because node %s cannot block direct connections to the replica: %v"

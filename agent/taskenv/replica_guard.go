@@ -1,6 +1,7 @@
 package taskenv
 
 import (
+	"cmp"
 	"net"
 	"strconv"
 
@@ -38,6 +39,8 @@ func (s Site) configureGuard(a *pb.Assignment, spec *exec.Spec) {
 		return
 	}
 	spec.Guard.OnLoopback = !s.canFilterPorts(a)
+	spec.Guard.ServicePort = NamedPorts(a)[cmp.Or(a.GetService().GetPort(), "http")]
+	spec.Guard.MayStayOpen = net.ParseIP(s.Host).IsLoopback()
 	if guard.Port != 0 {
 		spec.Guard.Addr = net.JoinHostPort(s.Host, strconv.Itoa(int(guard.Port)))
 		spec.Guard.Key = guard.Key

@@ -26,7 +26,7 @@ command: |
 services:
   - name: prefill
     command:
-      - vllm                      # llmos adds the --port flag
+      - vllm                      # llmos adds the --host and --port flags
       - serve
       - ${LLMOS_INPUTS}/qwen3-8b
       - --served-model-name=qwen3-8b

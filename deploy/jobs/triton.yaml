@@ -13,6 +13,9 @@ ports: [http, grpc, metrics]
 command:
   - tritonserver
   - --model-repository=/inputs/models
+  - --http-address=${LLMOS_HOST}
+  - --grpc-address=${LLMOS_HOST}
+  - --metrics-address=${LLMOS_HOST}
   - --http-port=${LLMOS_PORT_HTTP}
   - --grpc-port=${LLMOS_PORT_GRPC}
   - --metrics-port=${LLMOS_PORT_METRICS}

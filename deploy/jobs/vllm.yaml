@@ -21,7 +21,7 @@ service:
 inputs: qwen3-32b
 image: vllm/vllm-openai:v0.36.0
 command:
-  - vllm                          # llmos adds the --port flag
+  - vllm                          # llmos adds the --host and --port flags
   - serve
   - /inputs/qwen3-32b
   - --served-model-name=qwen3-32b

@@ -26,7 +26,7 @@ type Engine struct {
 
 	UnderscoreFlags    bool   // a flag may be spelled with _ instead of -
 	PortFlag           string // empty if the engine has several ports, which the command must set
-	HostFlag           string // empty if the engine listens on all interfaces by default
+	HostFlag           string // sets the address on which the engine listens
 	ModelFlags         []string
 	ServedNameFlag     string   // sets the model names, if the engine rejects other names
 	ConcurrencyFlags   []string // sets the number of concurrent requests of one data-parallel rank
@@ -98,7 +98,8 @@ var Engines = []*Engine{
 	{
 		Name: "vllm", CheckedAgainst: "running version 0.36.0", OpenAICompatible: true, routes: indexRoutes(vllmRoutes), Reload: vllmReload,
 		Subcommands: [][2]string{{"vllm", "serve"}}, Modules: []string{"vllm.entrypoints.openai.api_server"}, FindCommand: "command -v vllm",
-		UnderscoreFlags: true, PortFlag: "--port", ModelFlags: []string{"--model"}, ServedNameFlag: "--served-model-name",
+		UnderscoreFlags: true, PortFlag: "--port", HostFlag: "--host",
+		ModelFlags: []string{"--model"}, ServedNameFlag: "--served-model-name",
 		ConcurrencyFlags: []string{"--max-num-seqs"}, DefaultConcurrency: 1024, DataParallelFlags: []string{"--data-parallel-size", "-dp"},
 		AdapterFlag: "--lora-modules", KeyFlag: "--api-key", KeyEnv: "VLLM_API_KEY",
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-certfile"), noHTTPFlag("--uds"), noHTTPFlag("--headless"), noHTTPFlag("--grpc")},
@@ -130,7 +131,8 @@ var Engines = []*Engine{
 	{
 		Name: "tgi", CheckedAgainst: "documentation of 2026", OpenAICompatible: true, routes: indexRoutes(tgiRoutes), HasUnlistedModels: true,
 		Programs: []string{"text-generation-launcher"},
-		PortFlag: "--port", ModelFlags: []string{"--model-id"}, ConcurrencyFlags: []string{"--max-concurrent-requests"}, DefaultConcurrency: 128, KeyFlag: "--api-key",
+		PortFlag: "--port", HostFlag: "--hostname",
+		ModelFlags: []string{"--model-id"}, ConcurrencyFlags: []string{"--max-concurrent-requests"}, DefaultConcurrency: 128, KeyFlag: "--api-key",
 		HealthPath: "/health",
 		Metrics:    Metrics{Running: "tgi_batch_current_size", Waiting: "tgi_queue_size"},
 	},

@@ -109,6 +109,64 @@ func TestReplicaListensOnLoopbackWithoutPortFilter(t *testing.T) {
 	}
 }
 
+// startAgentWithoutRoot starts an agent as the Unix user nobody.
+func (h gatewayHost) startAgentWithoutRoot(name, ip string) {
+	const prepare = `chmod 755 . ..; install -d -o 65534 %[1]s; install "$(command -v llmos)" %[1]s/llmos
+		llmos token create --role agent --quiet`
+	token := strings.TrimSpace(h.expect("", fmt.Sprintf(prepare, name)))
+	home := filepath.Join(h.dir, name)
+	agent := exec.CommandContext(h.t.Context(), "nsenter", "--net=/run/netns/"+h.name, "--setuid=65534", "--setgid=65534",
+		home+"/llmos", "agent", "--join", "192.0.2.1:7300", "--token", token, "--name", name, "--listen", ip+":7301",
+		"--devices", "1xH100-80GB", "--cpu", "8", "--data-dir", home+"/data")
+	agent.Dir = home
+	agent.Env = []string{"HOME=" + home, "PATH=/usr/local/bin:/usr/bin:/bin"}
+	if err := agent.Start(); err != nil {
+		h.t.Fatal(err)
+	}
+	h.t.Cleanup(func() { _ = agent.Wait() }) // the end of the test kills the agent
+	h.await("ready", "llmos nodes | grep \"^"+name+" \"")
+}
+
+// TestAgentWithoutRootClosesReplicaOnAllInterfaces runs programs that ignore LLMOS_HOST.
+func TestAgentWithoutRootClosesReplicaOnAllInterfaces(t *testing.T) {
+	gateway, node := newHostPair(t)
+	node.startAgentWithoutRoot("node", "198.51.100.2")
+	defer gateway.stop("web")
+	_, port := gateway.serveAndDescribe(`{name: web, code: upload, command: "exec timeout 120 python3 server.py 0.0.0.0",
+  service: {health: /}}`)
+	gateway.await("no answer", callDirectly("198.51.100.2:"+port))
+	gateway.expect("replica ", listModels+"http://127.0.0.1:7380/services/web/")
+
+	// The shim cannot reach the sockets of a process that is not dumpable.
+	node.writeProjectFile("hidden.py", "import ctypes; ctypes.CDLL(None).prctl(4, 0, 0, 0, 0)"+describingServer)
+	gateway.expect("", "cd project; llmos serve --no-wait --name hidden --code upload -- timeout 120 python3 hidden.py 0.0.0.0")
+	defer gateway.stop("hidden")
+	gateway.await("cannot block clients without an API key: cannot inspect process", "llmos why -v hidden-1_0")
+
+	gateway.expect("", "cd project; llmos serve --no-wait --name fixed --code upload -- timeout 120 python3 server.py 198.51.100.2")
+	defer gateway.stop("fixed")
+	gateway.await("the socket does not accept connections to 127.0.0.1; make the program listen on $LLMOS_HOST", "llmos why -v fixed-1_0")
+}
+
+// TestEachRankReachesGatewayFromItsOwnHost checks that the job's service key leaves no host without TLS.
+func TestEachRankReachesGatewayFromItsOwnHost(t *testing.T) {
+	first, second := newHostPair(t)
+	first.startAgent("first", "192.0.2.1")
+	second.startAgent("second", "198.51.100.2")
+	first.writeProjectFile("call.sh", `set -e
+curl -fsS --noproxy "*" -H "Authorization: Bearer $LLMOS_SERVICE_KEY" $LLMOS_SERVICE_URL_WEB/
+case $LLMOS_SERVICE_URL_WEB in "http://$LLMOS_HOST:"*) echo " through the host of rank $RANK";; esac
+exec sleep 120`)
+	first.writeProjectFile("rl.yaml", `{name: rl, roles: [
+    {name: trainer, code: upload, command: "sh call.sh", resources: {gpus: 1}},
+    {name: actor, code: upload, command: "sh call.sh", resources: {gpus: 1}}],
+  services: [{name: web, code: upload, command: "exec timeout 120 python3 server.py $LLMOS_HOST", service: {health: /}}]}`)
+	first.expect("", "cd project; llmos run rl.yaml")
+	defer first.stop("rl")
+	first.await("through the host of rank 0", "llmos logs rl")
+	first.await("through the host of rank 1", "llmos logs rl")
+}
+
 // TestRanksOfReplicaReachEachOther calls rank 0 of a replica from rank 1 on another host.
 func TestRanksOfReplicaReachEachOther(t *testing.T) {
 	first, second := newHostPair(t)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"slices"
 	"syscall"
@@ -102,7 +103,8 @@ func parseConnBytes(data []byte, out map[uint64]ConnBytes) {
 	}
 }
 
-const diagPortOffset = 4 // offset in inet_diag_msg; the port is in network byte order
+// Offsets of the local port and address in inet_diag_msg. Both values are in network byte order.
+const diagPortOffset, diagAddrOffset = 4, 8
 
 // ListeningPorts returns the listening TCP ports of this network namespace in ascending order.
 func ListeningPorts() ([]int32, error) {
@@ -116,6 +118,30 @@ func ListeningPorts() ([]int32, error) {
 		return nil, fmt.Errorf("cannot list the host's listening ports: %w", err)
 	}
 	return slices.Sorted(maps.Keys(ports)), nil
+}
+
+// Listener is a listening TCP socket.
+type Listener struct {
+	Addr  netip.AddrPort
+	Inode uint32
+}
+
+// Listeners returns the TCP sockets of this network namespace that listen on port.
+func Listeners(port int) (listeners []Listener, err error) {
+	err = dumpTCPSockets(tcpListenMask, func(data []byte) {
+		if len(data) < diagMessageSize || int(binary.BigEndian.Uint16(data[diagPortOffset:])) != port {
+			return
+		}
+		ip := netip.AddrFrom16([16]byte(data[diagAddrOffset:])).Unmap()
+		if data[0] == unix.AF_INET {
+			ip = netip.AddrFrom4([4]byte(data[diagAddrOffset:]))
+		}
+		listeners = append(listeners, Listener{netip.AddrPortFrom(ip, uint16(port)), binary.NativeEndian.Uint32(data[diagInodeOffset:])})
+	})
+	if err != nil {
+		return nil, fmt.Errorf("cannot list the host's listening ports: %w", err)
+	}
+	return listeners, nil
 }
 
 // dumpTCPSockets calls visit for each IPv4 and IPv6 TCP socket in a state selected by the bitmask

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // This file finds the sockets that listen on a port, and the sockets that a process has open.
@@ -90,4 +92,49 @@ func SocketInodes(pid int) (inodes []string) {
 		}
 	}
 	return inodes
+}
+
+// DuplicateSocket returns a new file descriptor for the socket of process pid that has the given inode. The error
+// is os.ErrNotExist if the process does not have the socket. The caller needs the permission to trace the process.
+func DuplicateSocket(pid int, inode uint32) (int, error) {
+	dir, link := Dir(pid)+"/fd/", fmt.Sprintf("socket:[%d]", inode)
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return 0, err
+	}
+	for _, e := range entries {
+		target, err := os.Readlink(dir + e.Name())
+		if errors.Is(err, os.ErrPermission) {
+			return 0, err
+		}
+		if number, err := strconv.Atoi(e.Name()); err == nil && target == link {
+			return duplicateFile(pid, number, inode)
+		}
+	}
+	return 0, os.ErrNotExist
+}
+
+// duplicateFile duplicates a file descriptor of process pid, if the descriptor still has the given inode.
+func duplicateFile(pid, number int, inode uint32) (int, error) {
+	process, err := unix.PidfdOpen(pid, 0)
+	if err == unix.ESRCH {
+		return 0, os.ErrNotExist
+	}
+	if err != nil {
+		return 0, os.NewSyscallError("pidfd_open", err)
+	}
+	defer unix.Close(process)
+	fd, err := unix.PidfdGetfd(process, number, 0)
+	if err == unix.ESRCH || err == unix.EBADF {
+		return 0, os.ErrNotExist
+	}
+	if err != nil {
+		return 0, os.NewSyscallError("pidfd_getfd", err)
+	}
+	var stat unix.Stat_t
+	if unix.Fstat(fd, &stat) != nil || stat.Ino != uint64(inode) {
+		_ = unix.Close(fd)
+		return 0, os.ErrNotExist
+	}
+	return fd, nil
 }

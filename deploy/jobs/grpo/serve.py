@@ -64,7 +64,7 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 128  # the default of 5 drops connections during a burst
 
     def __init__(self, port: int, engine: Engine) -> None:
-        super().__init__(("", port), Handler)
+        super().__init__((os.environ.get("LLMOS_HOST", "127.0.0.1"), port), Handler)
         self.routes = {"/v1/completions": engine.complete, "/reload": engine.reload}
 
 

@@ -58,12 +58,12 @@ requests finish before a replica stops.
 waiting but does not cancel the deployment.
 
 For vLLM, SGLang, llama.cpp and TGI, llmos sets the port and the readiness check automatically. A
-server that llmos does not configure automatically must listen on the port in the environment
-variable LLMOS_PORT_HTTP.
+server that llmos does not configure automatically must listen on the address and the port in the
+environment variables LLMOS_HOST and LLMOS_PORT_HTTP.
 
 Example service file:
   kind: service
-  command: [my-server, --port, "${LLMOS_PORT_HTTP}"]
+  command: [my-server, --host, "${LLMOS_HOST}", --port, "${LLMOS_PORT_HTTP}"]
   resources: {gpus: 1}
   service:                       # all fields in this section are optional
     replicas: 1..8               # autoscaling range; 0..8 scales to zero when idle
@@ -85,7 +85,7 @@ func ServeCommand(a *clibase.App) *cobra.Command {
 			"  llmos serve --name chat job://finetune\n" +
 			"  llmos serve --gpus 1 -- vllm serve Qwen/Qwen3-0.6B\n" +
 			"  llmos serve --name smollm2 --replicas 1..4 -- llama-server -m /models/smollm2.gguf\n" +
-			"  llmos serve --name files -- sh -c 'exec python3 -m http.server $LLMOS_PORT_HTTP'",
+			"  llmos serve --name files -- sh -c 'exec python3 -m http.server --bind $LLMOS_HOST $LLMOS_PORT_HTTP'",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if namesModel(cmd, args) {
 				return nil

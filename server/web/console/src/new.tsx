@@ -31,7 +31,7 @@ service: {replicas: 2}
 roles:
   - name: server
     count: 1
-    command: python3 -m http.server $LLMOS_PORT_HTTP
+    command: python3 -m http.server --bind $LLMOS_HOST $LLMOS_PORT_HTTP
     ports: [http]
 `],
 };
