@@ -35,8 +35,9 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 	}
 	// The shim encrypts the connections to the gateways, so the tasks need no CA file.
 	gateways := &pb.PortForward{Targets: gatewayAddrs(c.GatewayURLs()), GatewayCa: c.gatewayCA()}
-	addr := forward(t, subjobs.GatewayPort, gateways) // the key must not leave the task's host unencrypted
-	if addr == "" {                                   // a job from before state version 11 has the port only in its first role
+	// The task uses its own shim, so that the key does not leave the host unencrypted.
+	addr := forward(t, subjobs.GatewayPort, gateways)
+	if addr == "" { // a job from before state version 11 has the port only in its first role
 		addr = forward(first, subjobs.GatewayPort, gateways)
 	}
 	access.GatewayUrl = "http://" + addr

@@ -109,7 +109,8 @@ func (vl *validator) checkOwnedServices(s *pb.JobSpec) {
 	}
 	for i, r := range s.Roles {
 		if len(r.GetPorts()) >= limits.Ports && !slices.Contains(r.Ports, subjobs.GatewayPort) {
-			vl.addErrorf(fmt.Sprintf("roles[%d].ports", i), "a job with services needs one more port than the role's %d ports", limits.Ports)
+			field := fmt.Sprintf("roles[%d].ports", i)
+			vl.addErrorf(field, "a job with services needs one more port than the role's %d ports", limits.Ports)
 		}
 	}
 	var names []string
