@@ -8,7 +8,6 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/stored"
 )
 
 // housekeepingLoop proposes periodic maintenance commands. Collect deletes old records to bound the
@@ -26,7 +25,7 @@ type housekeepingLoop struct {
 	moreToCollect bool   // the last scan found more expired jobs than one Collect deletes
 	quietIndex    uint64 // the log counts as idle until it grows past this index
 
-	moves map[stored.Key]string // see lowDiskPlan
+	lowDisk lowDiskPlan // the last plan
 }
 
 // usageRetentionDays is the number of days for which usage records are kept.
@@ -114,10 +113,9 @@ func (l *housekeepingLoop) relieveLowDisks(c *Controller) lowDiskPlan {
 		return lowDiskPlan{}
 	}
 	l.lowDiskAt = c.now + lowDiskInterval
-	plan := c.planLowDisk(l.moves)
-	l.moves = plan.moves
-	c.planner.SetMoves(plan.moves)
-	return plan
+	l.lowDisk = c.planLowDisk(l.lowDisk)
+	c.planner.SetMoves(l.lowDisk.moves)
+	return l.lowDisk
 }
 
 func (l *housekeepingLoop) nextWakeup(c *Controller) time.Duration {

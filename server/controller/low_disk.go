@@ -26,6 +26,8 @@ const (
 	lowDiskInterval = 3 * time.Minute
 	// maxLowDiskMoves limits the results that the nodes fetch at the same time.
 	maxLowDiskMoves = 256
+	// maxMoveTime is how long a result may take to move. After that time, the result counts as fitting nowhere.
+	maxMoveTime = 24 * time.Hour
 )
 
 // lowDiskPlan is the work that frees disk space.
@@ -33,6 +35,8 @@ type lowDiskPlan struct {
 	copies []*pb.LowDiskCopy
 	moves  map[stored.Key]string // the ID of the node that fetches each result
 	jobs   []*pb.LowDiskJob
+
+	movingSince map[stored.Key]time.Duration // also of the moves that have taken too long
 }
 
 // storedResult is a checkpoint part, or a version with written files.
@@ -52,8 +56,8 @@ type lowDiskPlanner struct {
 	results   []*storedResult // the old results on the nodes that lack space, oldest first
 }
 
-// planLowDisk returns the work that covers the space that the nodes lack. previous has the moves of the last plan.
-func (c *Controller) planLowDisk(previous map[stored.Key]string) lowDiskPlan {
+// planLowDisk returns the work that covers the space that the nodes lack. previous is the last plan.
+func (c *Controller) planLowDisk(previous lowDiskPlan) lowDiskPlan {
 	p := &lowDiskPlanner{c: c, missing: map[string]int64{}, spare: map[string]int64{}}
 	for n := range c.st.Nodes() {
 		if state.IsPoolWaitOver(n, c.wallClockMS()) && !c.hasLastCopyOfLastingData(n.Id) {
@@ -126,8 +130,9 @@ func (p *lowDiskPlanner) deleteSurplusCopies() {
 	}
 }
 
-func (p *lowDiskPlanner) moveResults(previous map[stored.Key]string) {
+func (p *lowDiskPlanner) moveResults(previous lowDiskPlan) {
 	p.moves = map[stored.Key]string{}
+	p.movingSince = map[stored.Key]time.Duration{}
 	var mostSpare int64 // spares the search for a result that fits nowhere
 	for _, n := range p.receivers {
 		mostSpare = max(mostSpare, p.spare[n.Id])
@@ -137,7 +142,15 @@ func (p *lowDiskPlanner) moveResults(previous map[stored.Key]string) {
 		if i < 0 || len(p.moves) == maxLowDiskMoves {
 			continue
 		}
-		receiver := previous[r.key] // a fetch continues, although it has used up the node's space
+		since, hasStarted := previous.movingSince[r.key]
+		if !hasStarted {
+			since = p.c.now
+		}
+		if p.c.now-since >= maxMoveTime {
+			p.movingSince[r.key] = since
+			continue
+		}
+		receiver := previous.moves[r.key] // a fetch continues, although it has used up the node's space
 		if _, canReceive := p.spare[receiver]; !canReceive {
 			receiver = ""
 		}
@@ -146,6 +159,7 @@ func (p *lowDiskPlanner) moveResults(previous map[stored.Key]string) {
 		}
 		if receiver != "" {
 			p.moves[r.key] = receiver
+			p.movingSince[r.key] = since
 			p.spare[receiver] -= r.bytes
 			p.missing[r.holders[i]] -= r.bytes
 		}

@@ -120,7 +120,7 @@ func TestLowDiskDeletesOnlyEnoughOfTheOldestResults(t *testing.T) {
 		{missing: 999, retentionMS: years.Milliseconds()}} {
 		st := stateWithOldResults(t, 11, c.missing, &pb.SchedulerConfig{CheckpointRetentionMs: c.retentionMS})
 		got := ""
-		for _, job := range New(Config{}, st, 0).planLowDisk(nil).jobs {
+		for _, job := range New(Config{}, st, 0).planLowDisk(lowDiskPlan{}).jobs {
 			got += job.JobId
 		}
 		if got != c.want {
@@ -135,6 +135,7 @@ func TestLowDiskDeletesAResultOnlyIfNoOtherNodeCanKeepIt(t *testing.T) {
 		isDrained bool
 		hasCopy   bool // of job a
 		isMoving  bool
+		isStalled bool
 		isRecent  bool
 		want      string
 	}{
@@ -143,6 +144,7 @@ func TestLowDiskDeletesAResultOnlyIfNoOtherNodeCanKeepIt(t *testing.T) {
 		"other has space":    {other: &pb.LocalData{SpareDiskBytes: 100}, want: "move a to m; "},
 		"younger job fits":   {other: &pb.LocalData{SpareDiskBytes: 99}, want: "move c to m; "},
 		"fetch is under way": {other: &pb.LocalData{SpareDiskBytes: 1}, isMoving: true, want: "move a to m; "},
+		"fetch never ends":   {other: &pb.LocalData{SpareDiskBytes: 1}, isMoving: true, isStalled: true, want: "move c to m; "},
 		"other is full":      {other: &pb.LocalData{MissingDiskBytes: 1}, want: "archive a; "},
 		"drained copy":       {hasCopy: true, isDrained: true, want: "archive b; "},
 		"recent jobs":        {hasCopy: true, isRecent: true},
@@ -166,9 +168,13 @@ func TestLowDiskDeletesAResultOnlyIfNoOtherNodeCanKeepIt(t *testing.T) {
 				x.PutJob(j)
 			}
 		}
-		previous := map[stored.Key]string{}
+		var previous lowDiskPlan
+		key := stored.PartKey(&pb.Checkpoint{JobId: "a"})
 		if c.isMoving {
-			previous[stored.PartKey(&pb.Checkpoint{JobId: "a"})] = "m"
+			previous.moves = map[stored.Key]string{key: "m"}
+		}
+		if c.isStalled {
+			previous.movingSince = map[stored.Key]time.Duration{key: -maxMoveTime}
 		}
 		plan := New(Config{}, x.Commit(), 0).planLowDisk(previous)
 		got := ""
@@ -203,7 +209,7 @@ func TestResultsKeepAPoolHostForALimitedTime(t *testing.T) {
 		if c.hasOutput {
 			x.PutArtifactVersion(&pb.ArtifactVersion{Artifact: "model", Version: 1, NodeIds: []string{"n"}})
 		}
-		if jobs := New(Config{}, x.Commit(), 0).planLowDisk(nil).jobs; len(jobs) != c.archived {
+		if jobs := New(Config{}, x.Commit(), 0).planLowDisk(lowDiskPlan{}).jobs; len(jobs) != c.archived {
 			t.Errorf("%+v: planLowDisk() archives %v", c, jobs)
 		}
 	}
@@ -246,7 +252,7 @@ func BenchmarkRetainedResults(b *testing.B) {
 	for name, scan := range map[string]func(){
 		"jobs":     func() { c.findExpiredJobs() },
 		"versions": func() { c.findExpiredVersions() },
-		"low disk": func() { c.planLowDisk(nil) },
+		"low disk": func() { c.planLowDisk(lowDiskPlan{}) },
 	} {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
