@@ -147,7 +147,13 @@ func (t *containerTask) start(ctx context.Context) *startError {
 	if startErr := t.createContainer(ctx); startErr != nil {
 		return startErr
 	}
+	if startErr := s.openPortFilter(); startErr != nil {
+		return startErr
+	}
 	if startErr := t.waitForRelease(ctx); startErr != nil {
+		return startErr
+	}
+	if startErr := s.protectHostPorts(); startErr != nil {
 		return startErr
 	}
 	stdout, stderr, startErr := s.openPipes()

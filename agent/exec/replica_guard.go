@@ -74,27 +74,59 @@ func (g ReplicaGuard) dialTask(client net.Conn, port int) (net.Conn, error) {
 	return conn, err
 }
 
-// protectPorts attaches the port filter to the cgroup with the given name, if the task is a replica.
-// Where that filter is unavailable, protectPorts starts confineListeners.
-func (s *shim) protectPorts(group string) *startError {
-	guard := s.spec.Guard
-	if len(guard.Private.Ports) == 0 {
+// openPortFilter creates s.portFilter if the task is a replica with a cgroup and a root shim. It must precede the start
+// barrier, because the remote ranks admit this host as soon as they run.
+func (s *shim) openPortFilter() *startError {
+	if s.spec.Guard.Private.Attempt == 0 || s.spec.Cgroup == "" || os.Geteuid() != 0 {
 		return nil
 	}
-	if group == "" || os.Geteuid() != 0 {
-		go s.confineListeners()
-		return nil
-	}
-	err := cgroup.DetectHierarchies().ProtectPorts(group, s.spec.Cgroup, guard.Private)
+	var err error
+	s.portFilter, err = cgroup.DetectHierarchies().NewPortFilter(s.spec.Cgroup, s.spec.Guard.Private)
 	if err == nil {
 		err = markRunningContainers(filepath.Dir(s.dir))
 	}
+	return s.portFilterError(err)
+}
+
+// protectHostPorts protects the private ports of a container that is about to start, until protectPorts is called.
+func (s *shim) protectHostPorts() *startError {
+	if s.portFilter == nil {
+		return nil
+	}
+	return s.portFilterError(s.portFilter.ProtectHost())
+}
+
+// protectPorts attaches the port filter to the cgroup with the given name, if the task is a replica.
+// Where that filter is unavailable, protectPorts starts confineListeners.
+func (s *shim) protectPorts(group string) *startError {
+	if s.portFilter != nil {
+		defer s.portFilter.UnprotectHost()
+	}
+	if s.portFilter != nil && group != "" {
+		err := s.portFilter.Protect(group)
+		if startErr := s.portFilterError(err); err == nil || startErr != nil {
+			return startErr
+		}
+	}
+	if len(s.spec.Guard.Private.Ports) > 0 {
+		go s.confineListeners()
+	}
+	return nil
+}
+
+func (s *shim) closePortFilter() {
+	if s.portFilter != nil {
+		s.portFilter.Close()
+	}
+}
+
+// portFilterError returns nil if err is nil, or if the task may start without the port filter.
+func (s *shim) portFilterError(err error) *startError {
 	if err == nil {
 		return nil
 	}
-	if guard.OnLoopback {
-		fmt.Fprintln(os.Stderr, "shim: cannot attach the port filter:", err)
-		go s.confineListeners()
+	if s.spec.Guard.OnLoopback {
+		s.logWarning("cannot attach the port filter", err)
 		return nil
 	}
 	const format = "the task was not started, because node %s cannot block direct connections to the replica: %v"

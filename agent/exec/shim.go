@@ -126,6 +126,7 @@ type shim struct {
 	trainer         trainerWatcher
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
 	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
+	portFilter      *cgroup.PortFilter        // nil unless the task is a replica
 
 	// pauseMu is locked during a pause, and read-locked while an exec command starts. A fork into a frozen
 	// cgroup would block the thread, and with it the garbage collector and the end of the pause.
@@ -163,6 +164,7 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	start := time.Now()
 	exit := s.executeTask()
 	s.egress.close()
+	s.closePortFilter()
 	s.spec.Secrets.Remove()
 	if s.leaveQueueTable != nil {
 		s.leaveQueueTable()
@@ -340,6 +342,9 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 		return o, newStartError(ExitCannotStart, "cannot restrict the task's network access on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
 	}
 	if startErr := s.isolateQueue(); startErr != nil {
+		return o, startErr
+	}
+	if startErr := s.openPortFilter(); startErr != nil {
 		return o, startErr
 	}
 	if startErr := s.protectPorts(s.spec.Cgroup); startErr != nil {

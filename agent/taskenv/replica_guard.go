@@ -2,7 +2,11 @@ package taskenv
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
 	"net"
+	"net/netip"
 	"strconv"
 
 	"llmos/agent/exec"
@@ -11,8 +15,8 @@ import (
 
 // This file configures the guard of a replica's task.
 
-// canFilterPorts reports whether the shim is certain to block direct connections before the program starts.
-// The cgroup of a Docker or Podman container exists only once the container runs.
+// canFilterPorts reports whether the shim is certain to block direct connections.
+// A Docker or Podman container may turn out to have no v2 cgroup.
 func (s Site) canFilterPorts(a *pb.Assignment) bool {
 	if s.Node == nil || !s.Node().GetIsolatesQueues() {
 		return false
@@ -46,14 +50,35 @@ func (s Site) configureGuard(a *pb.Assignment, spec *exec.Spec) {
 		spec.Guard.Key = guard.Key
 	}
 	private := &spec.Guard.Private
-	private.LocalTasks = guard.SharesNode
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", a.GetTask().GetJobId(), a.GetTask().GetEpoch()))
+	private.Attempt = binary.LittleEndian.Uint64(sum[:])
 	for _, port := range guard.PrivatePorts {
 		private.Ports = append(private.Ports, int(port))
 	}
-	hosts, _ := resolveHosts(guard.RankHosts)
-	for _, host := range hosts {
-		if host.Port() == 0 { // the other entries are name servers
+	for name, ports := range portsByHost(guard.RankHosts) {
+		hosts, _ := resolveHosts([]string{name})
+		for _, host := range hosts {
+			if host.Port() != 0 { // a name server
+				continue
+			}
 			private.Hosts = append(private.Hosts, host.Addr())
+			for _, port := range ports {
+				private.RemotePorts = append(private.RemotePorts, netip.AddrPortFrom(host.Addr(), port))
+			}
 		}
 	}
+}
+
+// portsByHost groups entries of the form HOST or HOST:PORT.
+func portsByHost(entries []string) map[string][]uint16 {
+	ports := map[string][]uint16{}
+	for _, entry := range entries {
+		if host, text, err := net.SplitHostPort(entry); err == nil {
+			port, _ := strconv.ParseUint(text, 10, 16) // the leader formats the port
+			ports[host] = append(ports[host], uint16(port))
+		} else if ports[entry] == nil {
+			ports[entry] = []uint16{}
+		}
+	}
+	return ports
 }

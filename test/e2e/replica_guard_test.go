@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"llmos/agent/exec/cgroup"
+	"llmos/test/harness/rig"
 )
 
 // describingServer listens on the address in its first argument, and answers with its LLMOS_HOST and its port.
@@ -167,15 +169,68 @@ exec sleep 120`)
 	first.await("through the host of rank 1", "llmos logs rl")
 }
 
-// TestRanksOfReplicaReachEachOther calls rank 0 of a replica from rank 1 on another host.
-func TestRanksOfReplicaReachEachOther(t *testing.T) {
+// TestOnlyRanksOfReplicaReachEachOther calls each rank of a replica from the other ranks and from another job's tasks.
+func TestOnlyRanksOfReplicaReachEachOther(t *testing.T) {
 	first, second := newHostPair(t)
-	first.startAgent("first", "192.0.2.1")
-	second.startAgent("second", "198.51.100.2")
+	first.startAgent("first", "192.0.2.1", "--devices", "2xH100-80GB")
+	killAgent := second.startAgent("second", "198.51.100.2")
 	defer first.stop("web")
-	_, port := first.serveAndDescribe(`{name: web, code: upload, count: 2, resources: {gpus: 1},
-  command: "exec timeout 120 python3 server.py $LLMOS_HOST", service: {health: /}}`)
-	first.expect("replica ", `llmos exec -n web-1_0.1 -- sh -c 'curl -sS --noproxy "*" http://$MASTER_ADDR:`+port+`/'`)
+	first.serveAndDescribe(`{name: web, code: upload, count: 3, resources: {gpus: 1},
+  command: "exec timeout 120 python3 server.py 0.0.0.0", service: {health: /}}`)
+	var addrs []string
+	for rank := range 3 {
+		addr := first.expect(":", fmt.Sprintf(`llmos exec -n web-1_0.%d -- sh -c 'echo $LLMOS_HOST:$LLMOS_PORT_HTTP'`, rank))
+		addrs = append(addrs, strings.TrimSpace(addr))
+	}
+	killAgent()
+	second.startAgent("second", "198.51.100.2")
+
+	var calls string
+	for _, addr := range addrs {
+		for rank := range addrs {
+			first.await("replica ", fmt.Sprintf("llmos exec -n web-1_0.%d -- sh -c %q", rank, callDirectly(addr)))
+		}
+		calls += "(" + callDirectly(addr) + ") & "
+	}
+	for _, node := range []string{"first", "second"} {
+		run := fmt.Sprintf("cd project; llmos run --follow --where node=%s -- sh -c %q", node, calls+"wait")
+		first.expect("no answer\nno answer\nno answer", run)
+	}
+}
+
+// TestReplicaInContainerRejectsOtherTasks checks that the port filter moves from the host to the container.
+func TestReplicaInContainerRejectsOtherTasks(t *testing.T) {
+	skipIfShort(t)
+	if why := rig.EngineSkipReason("docker"); why != "" {
+		t.Skip(why)
+	}
+	if !cgroup.DetectHierarchies().CanIsolateQueues(cgroup.RootName) {
+		t.Skip("this host cannot filter the connections to tasks")
+	}
+	engine, err := rig.StartEngine(context.Background(), "docker")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := engine.Remove(); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Setenv("LLMOS_ENGINE", engine.Socket)
+	c := startCluster(t, 1, 1, "none")
+	expect := func(want string, args ...string) string {
+		t.Helper()
+		s := runCLI(t, c, args...)
+		if s.code != 0 || !strings.Contains(s.stdout, want) {
+			t.Fatalf("llmos %v returned %v, want exit code 0 and the text %q", args, s, want)
+		}
+		return s.stdout
+	}
+	const serve = "echo replica > /tmp/index.html; exec busybox httpd -f -h /tmp -p $LLMOS_PORT_HTTP"
+	expect("", "serve", "--name", "web", "--health", "/", "--image", rig.EngineImage, "--", "sh", "-c", serve)
+	addr := "127.0.0.1:" + strings.TrimSpace(expect("", "exec", "-n", "web-1_0", "--", "sh", "-c", "echo $LLMOS_PORT_HTTP"))
+	expect("replica", "exec", "-n", "web-1_0", "--", "busybox", "wget", "-Y", "off", "-qO-", "http://"+addr)
+	expect("no answer", "run", "--follow", "--", "sh", "-c", callDirectly(addr))
 }
 
 // TestOnlyOwnerUsesStableReplicaAddress calls LLMOS_SERVICE_ADDRS_NAME from the job and from another host.

@@ -123,7 +123,7 @@ func buildQueueFilter(table queueTable, tag QueueTag, ingress bool) []bpfInstruc
 	p.jump(opJumpEqualImm, 0x00, 0, withoutPeer)
 	p.emit(opMovReg, 0x07, 0, 0)
 	for level := int32(maxCgroupDepth); level > 0; level-- { // the nearest entry decides
-		emitAncestorID(&p, level)
+		emitAncestorID(&p, helperAncestorCgroup, level)
 		emitQueueLookup(&p, table)
 		p.jump(opJumpNotEqualImm, 0x00, 0, "task")
 	}
@@ -142,11 +142,11 @@ func buildQueueFilter(table queueTable, tag QueueTag, ingress bool) []bpfInstruc
 	return p.link()
 }
 
-// emitAncestorID emits code that sets r0 to the ID of the cgroup at level above the socket in r7.
-func emitAncestorID(p *assembler, level int32) {
+// emitAncestorID emits code that sets r0 to the ID of the cgroup at level above the socket or packet in r7.
+func emitAncestorID(p *assembler, helper, level int32) {
 	p.emit(opMovReg, 0x71, 0, 0)
 	p.emit(opMovImm, 0x02, 0, level)
-	p.emit(opCall, 0, 0, helperAncestorCgroup)
+	p.emit(opCall, 0, 0, helper)
 }
 
 // emitQueueLookup emits code that replaces the cgroup ID in r0 with a pointer to the cgroup's tag, or with null.

@@ -12,6 +12,7 @@ import (
 
 // This file manages the queue table, a BPF map from cgroup IDs to queue tags. All shims on a host
 // find the table by name. The kernel deletes the table when no queue filter refers to it.
+// A rank of a replica has one more entry, whose key is its cgroup ID XOR PortRules.Attempt.
 
 const maxQueueTableEntries = 1 << 16
 
