@@ -129,8 +129,8 @@ func (s *taskStart) waitForSelfTests(ctx context.Context) error {
 }
 
 func (s *taskStart) leaseOutputs(ctx context.Context) error {
-	warn := func(text string) { s.warnings = append(s.warnings, text) }
-	return s.outputLeases.Acquire(ctx, s.reportWaiting, warn)
+	s.spec.OutputScope = s.results.ShimLeaseScope(s.assignment)
+	return s.outputLeases.Acquire(ctx, s.reportWaiting)
 }
 
 func (s *taskStart) recordEarlierFiles(ctx context.Context) error {

@@ -135,6 +135,7 @@ type shim struct {
 
 	steps             stepThread
 	hasStepContainers atomic.Bool // the shim has a thread and possibly a pull that belong to the task
+	hasBlockedRenewal bool        // the renewal of an output's lease has not returned
 
 	lease     atomic.Pointer[leaseHolder]                   // nil if the task has no lease yet
 	container atomic.Pointer[containerTask]                 // nil unless the task's container has started
@@ -183,7 +184,8 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	s.status.close()
 	listener.Close()
 	_ = os.Remove(filepath.Join(s.dir, controlSocketFile))
-	return 0, err == nil && s.execs.isIdle() && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt() && !s.hasStepContainers.Load()
+	isIdle := s.execs.isIdle() && !s.hasStepContainers.Load() && !s.hasBlockedRenewal
+	return 0, err == nil && isIdle && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.isBoundToAttempt()
 }
 
 func newSelfClaim() shimClaim {
@@ -231,6 +233,8 @@ func (s *shim) executeTask() Exit {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err))
 	}
 	s.spec.Env = append(s.spec.Env, s.secrets.env...)
+	stopRenewals := s.startOutputLeases()
+	defer func() { s.hasBlockedRenewal = stopRenewals() }()
 	if err := reserveRecordSpace(s.dir); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
 	}

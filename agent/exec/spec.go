@@ -14,6 +14,7 @@ import (
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/tasklog"
+	"llmos/agent/outputlease"
 	"llmos/proto/taskconventions"
 )
 
@@ -190,6 +191,8 @@ type Spec struct {
 
 	Isolation QueueIsolation `json:"isolation,omitzero"`
 	Guard     ReplicaGuard   `json:"guard,omitzero"`
+
+	OutputScope *outputlease.Scope `json:"output_scope,omitempty"` // if set, the shim renews the leases in OutputLeasesFile
 }
 
 // isBoundToAttempt reports whether the task's shim is in a domain or namespace that it shares with

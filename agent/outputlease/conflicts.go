@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"llmos/agent/taskfs"
-	"llmos/transport/chunk"
 )
 
 // This file finds the leases of other jobs.
@@ -78,8 +77,7 @@ func (s *search) checkDir(parent, output string) {
 		return
 	}
 	defer func() { _ = dir.Close() }()
-	names, _ := chunk.ReadDirNames(dir, leasesDir, maxLeasesPerDir) // most directories have no leases
-	for _, name := range names {
+	for _, name := range listDir(dir, leasesDir) { // most directories have no leases
 		file := path.Join(leasesDir, name)
 		if rest, isOwn := strings.CutPrefix(name, s.request.Job+"-"); isOwn {
 			number, _, _ := strings.Cut(rest, "-")
@@ -95,13 +93,23 @@ func (s *search) checkDir(parent, output string) {
 		case !isWithin(leased, output) && !isWithin(output, leased):
 		case !s.canAffect(taskfs.Owner(info), dir, output):
 		case s.now.Sub(info.ModTime()) > Duration:
-			if revoke(dir, file) && s.request.OnTakeover != nil {
-				s.request.OnTakeover()
-			}
+			revoke(dir, file)
 		default:
 			s.conflicts[name] = info.ModTime()
 		}
 	}
+}
+
+// listDir returns the names in a directory, or nil if the directory is unreadable. chunk.ReadDirNames
+// would add its package's dependencies to the shim.
+func listDir(base *taskfs.Dir, name string) []string {
+	dir, err := base.OpenFile(name, os.O_RDONLY, 0)
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = dir.Close() }()
+	names, _ := dir.Readdirnames(maxLeasesPerDir)
+	return names
 }
 
 // readLease returns the output and the attributes of a lease. info is nil unless the file is a

@@ -16,7 +16,6 @@ import (
 
 	"llmos/agent/taskfs"
 	"llmos/proto/util/ctxtime"
-	"llmos/transport/chunk"
 )
 
 const (
@@ -38,6 +37,9 @@ var ErrHeld = errors.New("another running job has an output at, above or below t
 var ErrNotReservable = errors.New("the task cannot create a file in the output or in the working directory, " +
 	"so llmos cannot keep other jobs from writing the same path; make the directory writable, free disk space, or use --code upload")
 
+// ErrRevoked indicates that another job has taken over the output after the lease had expired.
+var ErrRevoked = errors.New("another job started to use the same path while this node could not renew its reservation; run the job again")
+
 // A Lease is a file that reserves an output for one job.
 type Lease struct {
 	Dir    string `json:"dir"`    // the parent of the state directory, as a path of View.Base
@@ -51,8 +53,6 @@ type Request struct {
 	Job    string // equal for all tasks that may share the output; contains no dash
 	Epoch  uint64
 	OnWait func() // called while another lease is neither renewed nor expired
-	// OnTakeover is called if the request revokes an expired lease, whose task may still run. It may be nil.
-	OnTakeover func()
 }
 
 // Acquire reserves an output. If the output is read-only, Acquire only checks for other
@@ -103,7 +103,7 @@ func (v View) canChange(ctx context.Context, name string, depth int) bool {
 	if depth == 0 || ctx.Err() != nil {
 		return false
 	}
-	children, _ := chunk.ReadDirNames(v.Base, name, maxLeasesPerDir) // name may be a file
+	children := listDir(v.Base, name) // name may be a file
 	return slices.ContainsFunc(children, func(child string) bool {
 		child = path.Join(name, child)
 		info, err := v.Base.Lstat(child)
@@ -128,16 +128,25 @@ func (v View) create(place location, r Request) (*Lease, time.Time) {
 
 func (l Lease) path() string { return path.Join(l.Dir, leasesDir, l.Name) }
 
-// Renew extends a lease. It creates the file again if a command such as git clean has deleted it.
+// Renew extends a lease. It creates the file again if a command such as git clean has deleted it. It
+// returns ErrRevoked if another job has taken over the output.
 func (v View) Renew(l Lease) error {
-	err := v.Base.WriteShared(l.path(), []byte(l.Output+"\n"))
-	if !errors.Is(err, fs.ErrNotExist) {
+	dir, err := v.Base.OpenDir(l.Dir) // no link can lead out of dir
+	if err != nil {
 		return err
 	}
-	if err := MakeStateDir(v.Base, l.Dir); err != nil {
-		return err
+	defer func() { _ = dir.Close() }()
+	name := path.Join(leasesDir, l.Name)
+	err = dir.WriteShared(name, []byte(l.Output+"\n"))
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = MakeStateDir(dir, "."); err == nil {
+			err = dir.WriteShared(name, []byte(l.Output+"\n"))
+		}
 	}
-	return v.Base.WriteShared(l.path(), []byte(l.Output+"\n"))
+	if v.IsRevoked(l) {
+		return ErrRevoked
+	}
+	return err
 }
 
 // IsRevoked reports whether another job has taken over the output after the lease had expired.
@@ -151,12 +160,10 @@ func (v View) Release(l Lease) error {
 	return errors.Join(v.Base.RemoveAll(l.path()), v.Base.RemoveAll(l.path()+revokedSuffix))
 }
 
-// revoke leaves a mark for the holder of an expired lease, whose task may still run. It returns false if
-// the lease already has a mark.
-func revoke(dir *taskfs.Dir, name string) bool {
+// revoke leaves a mark for the holder of an expired lease, whose task may still run.
+func revoke(dir *taskfs.Dir, name string) {
 	f, err := dir.OpenFile(name+revokedSuffix, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if err == nil {
 		_ = f.Close() // nothing was written
 	}
-	return !errors.Is(err, fs.ErrExist)
 }

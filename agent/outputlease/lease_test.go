@@ -96,10 +96,21 @@ func TestExpiredLeaseIsRevoked(t *testing.T) {
 		t.Fatal("a renewed lease was taken over")
 	}
 	must(t, v.Base.SetModified(first.path(), time.Now().Add(-2*Duration).UnixNano()))
-	isReported := false
-	second, err := v.Acquire(t.Context(), Request{Output: "out", Job: "b", OnTakeover: func() { isReported = true }})
-	if err != nil || second == nil || !isReported || !v.IsRevoked(*first) {
+	second, err := v.Acquire(t.Context(), Request{Output: "out", Job: "b"})
+	if err != nil || second == nil || !errors.Is(v.Renew(*first), ErrRevoked) {
 		t.Fatal("an expired lease was not revoked")
+	}
+}
+
+func TestRenewalFollowsNoLinkToAnotherDirectory(t *testing.T) {
+	v := openView(t, nil, t.TempDir())
+	lease := tryAcquire(t, v, "a", "out")
+	state := path.Join(v.Workdir, taskfs.OutputStateDirName)
+	elsewhere := t.TempDir()
+	must(t, errors.Join(os.RemoveAll(state), os.Symlink(elsewhere, state)))
+	err := v.Renew(*lease)
+	if written, _ := os.ReadDir(elsewhere); err == nil || len(written) > 0 {
+		t.Errorf("the renewal wrote %v with the error %v, want no file and an error", written, err)
 	}
 }
 

@@ -131,6 +131,11 @@ func (s Site) OpenWorkdir(a *pb.Assignment, access *taskfs.Access) (*taskfs.Dir,
 	case !RunsInContainer(a):
 		return access.Open(dir)
 	}
-	base, rel := s.containerPathToHost(a, filepath.Clean(a.GetRole().GetWorkdir()))
-	return access.OpenBeneath(base, rel)
+	return access.OpenBeneath(s.MountedWorkdir(a))
+}
+
+// MountedWorkdir returns the host directory from which a container's working directory is mounted, and the
+// path in that directory.
+func (s Site) MountedWorkdir(a *pb.Assignment) (base, rel string) {
+	return s.containerPathToHost(a, filepath.Clean(a.GetRole().GetWorkdir()))
 }

@@ -60,6 +60,9 @@ func (d *Dir) at(name string, follow bool, f func(dir int, last string) error) e
 	return retryInterrupted(func() error { return f(dir, last) })
 }
 
+// OpenDir opens a directory in d.
+func (d *Dir) OpenDir(name string) (*Dir, error) { return d.openDir(name, path.Join(d.name, name)) }
+
 func (d *Dir) openDir(name, fullName string) (*Dir, error) {
 	sub := &Dir{access: d.access, name: fullName}
 	err := d.do("open", name, true, func(dir int, last string) (err error) {

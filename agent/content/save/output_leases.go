@@ -2,11 +2,11 @@ package save
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"sync"
 
+	"llmos/agent/exec"
 	"llmos/agent/outputlease"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
@@ -14,11 +14,7 @@ import (
 )
 
 // This file holds the leases on a task's shared outputs. The task's directory lists the leases, so
-// that the next agent process can renew them.
-
-var errLeaseRevoked = errors.New("another job started to use the same path " +
-	"while this node's agent was stopped or could not reach the file system; " +
-	"run the job again")
+// that the shim and the next agent process can renew them.
 
 // OutputLeases renews the leases of one task. It is nil for a task that needs none.
 type OutputLeases struct {
@@ -40,7 +36,7 @@ func (res *Results) NewOutputLeases(ctx context.Context, a *pb.Assignment) *Outp
 }
 
 // Acquire reserves the shared outputs of a starting task.
-func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting, warn func(string)) error {
+func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting func(string)) error {
 	if l == nil || !l.results.hasSharedOutputs(l.assignment) {
 		return nil
 	}
@@ -57,9 +53,6 @@ func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting, warn func(str
 		request.OnWait = sync.OnceFunc(func() {
 			hasWaited = true
 			reportWaiting("waiting for another job to release the path of output " + out.GetPath())
-		})
-		request.OnTakeover = sync.OnceFunc(func() {
-			warn("output " + out.GetPath() + " was reserved by a job whose agent has stopped; if that job still runs, the output can include its files")
 		})
 		lease, err := view.Acquire(ctx, request)
 		if hasWaited {
@@ -110,9 +103,9 @@ func (l *OutputLeases) hold(lease outputlease.Lease) {
 	defer context.AfterFunc(l.agentCtx, cancel)()
 	hasWarned := false
 	update := func(change func(outputlease.View, outputlease.Lease) error) {
-		view, err := l.results.openLeaseView(l.assignment)
+		scope, err := l.results.leaseScope(l.assignment)
 		if err == nil {
-			err = errors.Join(change(view, lease), view.Base.Close())
+			err = scope.Apply(change, lease)
 		}
 		if err != nil && !hasWarned {
 			hasWarned = true
@@ -140,30 +133,46 @@ func (res *Results) checkLease(a *pb.Assignment, i int) error {
 	}
 	defer func() { _ = view.Base.Close() }()
 	if view.IsRevoked(lease) {
-		return errLeaseRevoked
+		return outputlease.ErrRevoked
 	}
 	return nil
 }
 
 // openLeaseView returns the task's view of the file system. The caller must close its Base.
-func (res *Results) openLeaseView(a *pb.Assignment) (view outputlease.View, err error) {
+func (res *Results) openLeaseView(a *pb.Assignment) (outputlease.View, error) {
+	scope, err := res.leaseScope(a)
+	if err != nil {
+		return outputlease.View{}, err
+	}
+	return scope.Open()
+}
+
+func (res *Results) leaseScope(a *pb.Assignment) (*outputlease.Scope, error) {
 	site := res.manager.Site()
-	if view.Access, err = site.FileAccess(a, ""); err != nil {
-		return view, err
+	access, err := site.FileAccess(a, "")
+	if err != nil {
+		return nil, err
 	}
-	view.Workdir = "."
-	view.Base, err = site.OpenWorkdir(a, view.Access)
-	if err != nil || taskenv.RunsInContainer(a) {
-		return view, err
+	scope := &outputlease.Scope{Access: access, Workdir: site.Workdir(a)}
+	if taskenv.RunsInContainer(a) {
+		scope.MountDir, scope.Workdir = site.MountedWorkdir(a)
 	}
-	_ = view.Base.Close() // on the host, a link can lead out of the working directory
-	view.Workdir = site.Workdir(a)
-	view.Base, err = view.Access.Root()
-	return view, err
+	return scope, nil
+}
+
+// ShimLeaseScope returns the scope in which the task's shim renews leases, or nil if the shim needs none.
+// Processes without outputs can continue as a task that has some.
+func (res *Results) ShimLeaseScope(a *pb.Assignment) *outputlease.Scope {
+	mayGetOutputs := res.manager.Site().CanParkProcesses(a) && a.GetRole().GetWorkdir() != ""
+	if !res.hasSharedOutputs(a) && !mayGetOutputs {
+		return nil
+	}
+	scope, _ := res.leaseScope(a) // starting the task will report the error
+	return scope
 }
 
 func (res *Results) leaseListPath(a *pb.Assignment) string {
-	return filepath.Join(res.manager.Site().TaskDir(a.GetTask().GetId()), "output-leases.json")
+	return filepath.Join(res.manager.Site().TaskDir(a.GetTask().GetId()), exec.OutputLeasesFile)
 }
 
 // readLeaseList returns the task's leases by the index of the output.

@@ -1,9 +1,13 @@
 package laptop
 
 import (
+	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+
+	"llmos/test/harness/wait"
 )
 
 // writableDir returns a directory that the nodes share, and in which every user can write.
@@ -94,6 +98,34 @@ command: 'mkdir -p out; touch out/a; echo started; until [ -e `+link+`.end ]; do
 	l.runCLI("run", "--wait", "--code=shared", "--workdir="+dir+"/out", "--save=a=inner", "--", "true").checkOutput(0)
 	l.runCLI(second...).checkOutput(0)
 	l.checkArtifactFiles("second", "a b")
+}
+
+func TestOutputStaysReservedWhileTheAgentIsDown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a renewal takes 5 seconds")
+	}
+	t.Parallel()
+	l := startLaptop(t, 1)
+	dir := writableDir(t)
+	l.runCLI("run", "--name=first", "--code=shared", "--workdir="+dir, "--save=out=first", "--",
+		"sh", "-c", "mkdir out; touch out/a; echo started; until [ -e end ]; do sleep 0.1; done").checkOutput(0)
+	l.WaitForLog("first", "started")
+	waitForLeases := func(want int) {
+		wait.NoError(t, func() error {
+			if leases, _ := filepath.Glob(dir + "/.llmos-outputs/leases/*"); len(leases) != want {
+				return fmt.Errorf("the leases are %q, want %d", leases, want)
+			}
+			return nil
+		})
+	}
+	l.Agents[0].Kill()
+	l.Must(os.Rename(dir+"/.llmos-outputs/leases", dir+"/removed"))
+	waitForLeases(1)
+	l.Must(l.Agents[0].Start())
+	writeFiles(t, dir, "end", "")
+	l.runCLI("wait", "first").checkOutput(0)
+	l.checkArtifactFiles("first", "a")
+	waitForLeases(0)
 }
 
 func TestRunFailsIfAnotherRunReplacedItsFile(t *testing.T) {
