@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"llmos/transport/chunk"
 )
 
 // sameSaveWindow is how close two ranks' writes to a path without a step must be to count as one save.
@@ -187,13 +189,20 @@ func (s finishedSaves) ownerOf(e *Entry) *Entry {
 
 // chooseVersion returns the version of a path that rank gets.
 func chooseVersion(versions []version, rank int32) version {
+	sameSave := keepLastSave(versions)
+	own := slices.IndexFunc(sameSave, func(v version) bool { return v.rank == rank })
+	return sameSave[max(own, 0)]
+}
+
+// keepLastSave removes the versions that a later save has replaced.
+func keepLastSave(versions []version) []version {
 	last := versions[0]
 	for _, v := range versions {
 		if !v.Inherited && (last.Inherited || v.Changed > last.Changed) {
 			last = v
 		}
 	}
-	sameSave := slices.DeleteFunc(versions, func(v version) bool {
+	return slices.DeleteFunc(versions, func(v version) bool {
 		switch {
 		case v.Inherited || last.Inherited:
 			return v.Inherited != last.Inherited
@@ -202,8 +211,36 @@ func chooseVersion(versions []version, rank int32) version {
 		}
 		return last.Changed-v.Changed > int64(sameSaveWindow)
 	})
-	own := slices.IndexFunc(sameSave, func(v version) bool { return v.rank == rank })
-	return sameSave[max(own, 0)]
+}
+
+// ListOwnVersions returns the files for which Merge gives rank its own version, while another rank gets
+// a different version. Several parts can have copies of one restored file, so the function compares
+// restored files in manifests, which has an element for each part.
+func ListOwnVersions(parts []*Index, manifests []*chunk.Manifest, rank int32) (names []string) {
+	for name, versions := range collectVersions(parts) {
+		sameSave := keepLastSave(versions)
+		at := slices.IndexFunc(sameSave, func(v version) bool { return v.rank == rank })
+		if at < 0 || sameSave[at].Mode.IsDir() {
+			continue
+		}
+		differs := func(v version) bool {
+			return v.rank != rank && !(v.Inherited && hasSameData(manifests, v.File, sameSave[at].File))
+		}
+		if slices.ContainsFunc(sameSave, differs) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func hasSameData(manifests []*chunk.Manifest, a, b File) bool {
+	if !a.Mode.IsRegular() || !b.Mode.IsRegular() {
+		return a.Mode.Type() == b.Mode.Type() && a.Link == b.Link
+	}
+	i, hasA := manifests[a.Part].FindFile(a.Stored)
+	k, hasB := manifests[b.Part].FindFile(b.Stored)
+	return hasA && hasB && manifests[a.Part].HasSameFile(i, manifests[b.Part], k)
 }
 
 // applyModeChanges gives each restored file the permissions that a rank has set last.

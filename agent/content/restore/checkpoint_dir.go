@@ -71,6 +71,11 @@ func (rs *Restorer) prepareTreeDir(ctx context.Context, a *pb.Assignment, tree *
 		if !r.isLasting { // an overlay changes each directory when it first looks the directory up
 			r.setTimes(tree.merged)
 		}
+		if len(a.GetOutputParts()) > 0 || a.GetOutputMerge() != nil {
+			if err := task.SaveOwnVersions(savetree.ListOwnVersions(tree.indexes, tree.manifests, a.GetTask().GetRank())); err != nil {
+				return restoreError(a, err)
+			}
+		}
 	}
 	rs.manager.Site().MarkPrepared(a.GetTask().GetId())
 	err = tracker.SetBaseline(task.TreeDir(d.Root, d.Path), restored)

@@ -33,8 +33,12 @@ func (res *Results) RecordInitialFiles(ctx context.Context, a *pb.Assignment) er
 	if a.GetOutputMerge() != nil {
 		outputs = slices.Concat(outputs, a.GetOutputs())
 	}
-	if res.manager.Site().HasInheritedProcesses(a.GetTask().GetId()) { // the task's own processes wrote the files
+	if len(outputs) == 0 || res.manager.Site().HasInheritedProcesses(a.GetTask().GetId()) { // the task's own processes wrote the files
 		return nil
+	}
+	ownVersions, err := res.locateOwnVersions(a)
+	if err != nil {
+		return err
 	}
 	for _, out := range outputs {
 		stamps, err := res.stampOutput(ctx, a, out)
@@ -43,6 +47,8 @@ func (res *Results) RecordInitialFiles(ctx context.Context, a *pb.Assignment) er
 				return savetree.IsWithin(path.Join(out.GetPath(), name), path.Clean(a.GetCheckpoint().GetPath()))
 			})
 		}
+		top := filepath.Join(res.manager.Site().Workdir(a), out.GetPath())
+		maps.DeleteFunc(stamps, func(name, _ string) bool { return ownVersions[filepath.Join(top, name)] })
 		if err != nil || len(stamps) == 0 { // without a record, all files count as changed
 			continue
 		}
@@ -51,6 +57,19 @@ func (res *Results) RecordInitialFiles(ctx context.Context, a *pb.Assignment) er
 		}
 	}
 	return ctx.Err()
+}
+
+// locateOwnVersions returns the absolute paths of the restored files of which other ranks have other versions.
+// The rank wrote those files in an earlier attempt, so they count as written.
+func (res *Results) locateOwnVersions(a *pb.Assignment) (map[string]bool, error) {
+	task := res.manager.Task(a)
+	names, err := task.OwnVersions()
+	dir, rel := task.LocateCheckpointDir()
+	paths := map[string]bool{}
+	for _, name := range names {
+		paths[filepath.Join(dir, rel, name)] = true
+	}
+	return paths, err
 }
 
 // hasRestoredOnlyOwnPart reports whether a task has resumed from its rank's part of a checkpoint, without the other parts.

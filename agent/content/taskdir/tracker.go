@@ -3,6 +3,7 @@ package taskdir
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -25,6 +26,8 @@ const (
 	// file stores single entries.
 	trackerFile      = "checkpoint-tree"
 	defaultKeptSaves = 3
+
+	ownVersionsFile = "own-versions"
 )
 
 // NewTracker returns an empty tracker for the task's checkpoint directory.
@@ -75,6 +78,23 @@ func (t Task) SaveTracker(tracker *checkpoint.TreeTracker) error {
 		return err
 	}
 	return atomicfile.Write(t.TrackerPath(), state.Bytes(), 0o600)
+}
+
+// SaveOwnVersions records the result of savetree.ListOwnVersions for a task that has not started.
+func (t Task) SaveOwnVersions(names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	return os.WriteFile(filepath.Join(t.dir(), ownVersionsFile), []byte(strings.Join(names, "\x00")), 0o600)
+}
+
+// OwnVersions returns the names that SaveOwnVersions has recorded.
+func (t Task) OwnVersions() ([]string, error) {
+	data, err := os.ReadFile(filepath.Join(t.dir(), ownVersionsFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	return strings.Split(string(data), "\x00"), err
 }
 
 // TreeDir returns a checkpoint directory as the tracker reads it.

@@ -133,6 +133,34 @@ exec sleep 600
 	}
 }
 
+func TestOutputHasTheRestoredVersionOfEachRank(t *testing.T) {
+	l := startLaptop(t, 2)
+	l.writeProjectFiles("train.sh", `set -e
+if [ "$LLMOS_EPOCH" = 3 ]; then
+	test $RANK != 1 || echo rewritten >out/step-1/shard-0.dat
+	exit
+fi
+step=out/step-$LLMOS_EPOCH
+mkdir -p $step
+echo "state $RANK" >$step/rng.dat
+echo "shard $RANK" >$step/shard-$RANK.dat
+echo same >$step/config.dat
+echo "@llmos checkpoint step=$LLMOS_EPOCH path=$step"
+exec sleep 600
+`, "job.yaml", `{name: train, count: 2, code: upload, command: sh train.sh, checkpoint: {path: out, ranks: each, restore: all},
+outputs: [{path: out, artifact: model}]}`)
+	l.runCLI("run", "job.yaml").checkOutput(0)
+	for _, step := range []int64{1, 2} {
+		l.WaitForJob("train", "a checkpoint", func(v *pb.JobView) bool { return v.Job.SavedStep == step })
+		l.runCLI("update", "train", "--requeue").checkOutput(0)
+	}
+	l.runCLI("wait", "train").checkOutput(0)
+	l.runCLI("data", "pull", "model", "got").checkOutput(0)
+	l.runProgram("", "grep", "-r", ".", "got").checkOutput(0,
+		"step-1/rng.dat:state 0", "step-1/rng.dat.rank-1:state 1", "step-2/rng.dat:state 0", "step-2/rng.dat.rank-1:state 1",
+		"step-1/shard-0.dat:rewritten", "step-2/shard-1.dat:shard 1", "!0.dat.rank-", "!1.dat.rank-", "!config.dat.rank-")
+}
+
 func TestStoppedJobPublishesNoOutputOfItsFirstRank(t *testing.T) {
 	l := startLaptop(t, 2)
 	l.runCLI("run", "--name", "late", "-n", "2", "--save", "out=model", "--",
