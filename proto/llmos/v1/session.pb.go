@@ -2394,12 +2394,13 @@ func (x *Assignment) GetGuard() *ReplicaGuard {
 
 // ReplicaGuard restricts the connections to a task of a replica.
 type ReplicaGuard struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Port          int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`                                            // The port on which the shim accepts the clients that have the key. 0 for ranks above 0.
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                                               // Only the gateways and the job that owns the service also get the key.
-	PrivatePorts  []int32                `protobuf:"varint,3,rep,packed,name=private_ports,json=privatePorts,proto3" json:"private_ports,omitempty"` // The task's ports that other hosts and other tasks must not reach directly.
-	RankHosts     []string               `protobuf:"bytes,4,rep,name=rank_hosts,json=rankHosts,proto3" json:"rank_hosts,omitempty"`                  // The hosts of the replica's other tasks, which may reach the private ports.
-	SharesNode    bool                   `protobuf:"varint,5,opt,name=shares_node,json=sharesNode,proto3" json:"shares_node,omitempty"`              // If true, another task of the replica runs on the same node, so all local tasks may reach them.
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Port         int32                  `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`                                            // The port on which the shim accepts the clients that have the key. 0 for ranks above 0.
+	Key          []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`                                               // Only the gateways and the job that owns the service also get the key.
+	PrivatePorts []int32                `protobuf:"varint,3,rep,packed,name=private_ports,json=privatePorts,proto3" json:"private_ports,omitempty"` // The task's ports that other hosts and other tasks must not reach directly.
+	// The hosts of the replica's ranks on other nodes, which may reach the private ports. The list also has a HOST:PORT entry for
+	// each private port of those ranks.
+	RankHosts     []string `protobuf:"bytes,4,rep,name=rank_hosts,json=rankHosts,proto3" json:"rank_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2460,13 +2461,6 @@ func (x *ReplicaGuard) GetRankHosts() []string {
 		return x.RankHosts
 	}
 	return nil
-}
-
-func (x *ReplicaGuard) GetSharesNode() bool {
-	if x != nil {
-		return x.SharesNode
-	}
-	return false
 }
 
 // OutputMerge lists the parts that a role's first task adds to its outputs.
@@ -5612,15 +5606,13 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x05guard\x18\xc4\x1d \x01(\v2\x16.llmos.v1.ReplicaGuardR\x05guard\x1a=\n" +
 	"\x0fParametersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x84\x01\n" +
 	"\fReplicaGuard\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\x05R\x04port\x12\x16\n" +
 	"\x03key\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\x03key\x12#\n" +
 	"\rprivate_ports\x18\x03 \x03(\x05R\fprivatePorts\x12\x1d\n" +
 	"\n" +
-	"rank_hosts\x18\x04 \x03(\tR\trankHosts\x12\x1f\n" +
-	"\vshares_node\x18\x05 \x01(\bR\n" +
-	"sharesNode\"O\n" +
+	"rank_hosts\x18\x04 \x03(\tR\trankHostsJ\x04\b\x05\x10\x06\"O\n" +
 	"\vOutputMerge\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready\x12*\n" +
 	"\x05parts\x18\x02 \x03(\v2\x14.llmos.v1.OutputPartR\x05parts\"i\n" +
