@@ -68,7 +68,7 @@ func (s *shim) holdOutputLeases(ctx context.Context) {
 }
 
 // holdOutputLease renews a lease while it is listed. If the lease was revoked, holdOutputLease kills the
-// task, which would otherwise write into another job's output.
+// task. It also revokes the next job's lease, because the task may already have written into that job's output.
 func (s *shim) holdOutputLease(ctx context.Context, lease outputlease.Lease) {
 	scope := s.spec.OutputScope
 	for {
@@ -79,6 +79,9 @@ func (s *shim) holdOutputLease(ctx context.Context, lease outputlease.Lease) {
 		err := scope.Apply(outputlease.View.Renew, lease) // the agent logs the other errors
 		if errors.Is(err, outputlease.ErrRevoked) {
 			s.handleRequest(controlRequest{Op: opFail, Reason: fmt.Sprintf("cannot use output %s: %v", lease.Output, err)})
+			if err := scope.Apply(outputlease.View.RevokeOthers, lease); err != nil {
+				s.logWarning("cannot revoke the other leases on an output", err)
+			}
 		}
 		if ctxtime.Sleep(ctx, outputlease.RenewInterval) != nil {
 			return

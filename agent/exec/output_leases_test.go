@@ -31,6 +31,7 @@ func TestShimHoldsOutputLeases(t *testing.T) {
 	dir := newTaskDir(t, d)
 	mount := t.TempDir()
 	must(os.Chmod(mount, 0o777))
+	must(os.Chmod(filepath.Dir(mount), 0o755)) // the search for other leases uses absolute paths
 	leases := filepath.Join(mount, taskfs.OutputStateDirName, "leases")
 	var user *syscall.Credential
 	owner := os.Geteuid()
@@ -66,9 +67,18 @@ func TestShimHoldsOutputLeases(t *testing.T) {
 	list("job-2-b") // as in an in-place restart
 	waitForLease("job-2-b")
 
+	must(os.WriteFile(filepath.Join(leases, "next-1-c"), []byte("out/model\n"), 0o644))
+	must(os.WriteFile(filepath.Join(leases, "other-1-d"), []byte("logs\n"), 0o644))
 	must(os.WriteFile(filepath.Join(leases, "job-2-b.revoked"), nil, 0o644))
 	want := "cannot use output out: " + outputlease.ErrRevoked.Error()
 	if exit := waitForTaskExit(t, h); exit.State != Failed || exit.Reason != want {
 		t.Errorf("the task ended as %s with the reason %q, want a failure with %q", exit.State, exit.Reason, want)
+	}
+	wait.NoError(t, func() error {
+		_, err := os.Stat(filepath.Join(leases, "next-1-c.revoked"))
+		return err
+	})
+	if _, err := os.Stat(filepath.Join(leases, "other-1-d.revoked")); err == nil {
+		t.Error("the shim revoked the lease on another path")
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"llmos/agent/taskfs"
@@ -37,8 +38,8 @@ var ErrHeld = errors.New("another running job has an output at, above or below t
 var ErrNotReservable = errors.New("the task cannot create a file in the output or in the working directory, " +
 	"so llmos cannot keep other jobs from writing the same path; make the directory writable, free disk space, or use --code upload")
 
-// ErrRevoked indicates that another job has taken over the output after the lease had expired.
-var ErrRevoked = errors.New("another job started to use the same path while this node could not renew its reservation; run the job again")
+// ErrRevoked indicates that another job has taken over the output, or that the output's earlier job has returned.
+var ErrRevoked = errors.New("another job has used the same path, because a node could not renew its reservation; run the job again")
 
 // A Lease is a file that reserves an output for one job.
 type Lease struct {
@@ -153,6 +154,20 @@ func (v View) Renew(l Lease) error {
 func (v View) IsRevoked(l Lease) bool {
 	_, err := v.Base.Lstat(l.path() + revokedSuffix)
 	return err == nil
+}
+
+// RevokeOthers revokes the leases of all other jobs that overlap a revoked lease. The caller's task has kept
+// running, so those outputs can contain its files.
+func (v View) RevokeOthers(l Lease) error {
+	v.Workdir = l.Dir
+	place, err := v.locate(l.Output)
+	if err != nil {
+		return err
+	}
+	job, _, _ := strings.Cut(l.Name, "-")
+	afterAllExpiries := time.Now().AddDate(1, 0, 0)
+	_, err = v.findConflicts(context.Background(), place, Request{Job: job}, afterAllExpiries)
+	return err
 }
 
 // Release deletes a lease.
