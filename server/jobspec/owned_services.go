@@ -110,7 +110,7 @@ func (vl *validator) checkOwnedServices(s *pb.JobSpec) {
 	for i, r := range s.Roles {
 		if len(r.GetPorts()) >= limits.Ports && !slices.Contains(r.Ports, subjobs.GatewayPort) {
 			field := fmt.Sprintf("roles[%d].ports", i)
-			vl.addErrorf(field, "a job with services needs one more port than the role's %d ports", limits.Ports)
+			_ = vl.addErrorf(field, "a job with services needs one more port than the role's %d ports", limits.Ports)
 		}
 	}
 	var names []string

@@ -223,7 +223,7 @@ func submitService(ctx context.Context, a *clibase.App, s *clibase.Session, o *s
 	}
 	f := fault.From(err)
 	if k := f.Fault.Kind; k == pb.ErrorKind_ERROR_KIND_UNKNOWN || k == pb.ErrorKind_ERROR_KIND_TIMEOUT {
-		f.Hint("the service may have been deployed; you can safely run the same command again")
+		_ = f.Hint("the service may have been deployed; you can safely run the same command again")
 	}
 	return nil, s.DiagnoseError(f)
 }
