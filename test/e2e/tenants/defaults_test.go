@@ -82,7 +82,7 @@ func TestNodeThatCannotIsolateRunsOnlyTrustedQueues(t *testing.T) {
 
 func TestAgentWithoutRootRunsOnlyOperatorsAndTrustedQueues(t *testing.T) {
 	skipUnlessSlowAndRoot(t)
-	c := startNewCluster(t, rig.Config{})
+	c := startNewCluster(t, rig.Config{NoSharedDir: true})
 	c.Must(os.Chmod(c.Dir, 0o777))
 	c.AgentPrefix = []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "env", "HOME=" + c.Dir}
 	c.CopyBinaries = true // the agent's user may be unable to reach the original
