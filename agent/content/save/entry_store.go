@@ -3,6 +3,7 @@ package save
 import (
 	"cmp"
 	"errors"
+	"io/fs"
 	"slices"
 
 	"llmos/agent/checkpoint"
@@ -46,10 +47,27 @@ func (sv *Saver) storeCandidate(f checkpointCandidate, ended bool) {
 			reason += "; " + sv.retainUnstoredCheckpoint(f.path)
 		}
 		sv.manager.ReportRejected(key, f.Name, reason)
+	case sv.isMissing(f.path):
+		state.markHandled(f)
+		if !sv.isSuperseded(f) {
+			sv.manager.ReportRejected(key, f.Name, rejectionReason(err))
+		}
 	default:
 		state.markHandled(f)
 		sv.manager.ReportRejected(key, f.Name, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(f.path))
 	}
+}
+
+func (sv *Saver) isMissing(p string) bool {
+	root, rel := sv.rootAndRelPath(p)
+	_, err := root.Lstat(rel)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+// isSuperseded reports whether the task has announced a later save than the announced save f. Scripts delete
+// such saves, and a restarted agent gets their announcements again.
+func (sv *Saver) isSuperseded(f checkpointCandidate) bool {
+	return f.announcement != nil && f.announcement.Number < sv.lastAnnouncement
 }
 
 // markHandled makes the saver ignore the entry until the entry changes or is announced again.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"llmos/agent/content"
@@ -65,5 +66,46 @@ func TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A restarted agent gets the task's latest announcements again, including those of the saves that the task has deleted.
+func TestAnnouncedSaveThatIsMissingRetainsNothing(t *testing.T) {
+	for existing, wantRejected := range map[string][]string{"step-2": nil, "step-1": {"step-2"}} {
+		t.Run(existing, func(t *testing.T) {
+			var stored, rejected []string
+			report := func(r *pb.CheckpointReport) {
+				if r.Checkpoint.Fault == "" {
+					stored = append(stored, r.Checkpoint.Name)
+					return
+				}
+				rejected = append(rejected, r.Checkpoint.Name)
+				if strings.Contains(r.Checkpoint.Fault, "remains") {
+					t.Errorf("the rejection %q promises data that does not exist", r.Checkpoint.Fault)
+				}
+			}
+			site := taskenv.Site{TasksDir: t.TempDir()}
+			manager, err := content.NewManager(content.ManagerOptions{Dir: t.TempDir(), Site: site, Log: discardLogger, Report: report})
+			if err != nil {
+				t.Fatal(err)
+			}
+			manager.Store.Reserve = 0
+			task := &pb.Task{Id: "j-1.e1.r0", JobId: "j-1", Epoch: 1}
+			taskDir := site.TaskDir(task.Id)
+			home := exec.HomeDir(taskDir)
+			if err := errors.Join(os.MkdirAll(home, 0o755), os.WriteFile(filepath.Join(home, existing), []byte("weights"), 0o644)); err != nil {
+				t.Fatal(err)
+			}
+			saver := Open(t.Context(), manager, &pb.Assignment{Task: task, Role: &pb.RoleSpec{}, Checkpoint: &pb.CheckpointSpec{Path: "out"}})
+			defer saver.Close()
+
+			saver.Scan([]exec.CheckpointNotice{{Number: 1, Step: 1, Path: "step-1"}, {Number: 2, Step: 2, Path: "step-2"}}, false)
+			if !slices.Equal(stored, []string{existing}) || !slices.Equal(rejected, wantRejected) {
+				t.Errorf("Scan() stored %v and rejected %v, want %s and %v", stored, rejected, existing, wantRejected)
+			}
+			if exec.HasUnstoredFiles(taskDir) {
+				t.Error("the task counts as having unstored files, which keep a pool's host")
+			}
+		})
 	}
 }
