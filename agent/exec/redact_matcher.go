@@ -11,16 +11,15 @@ import (
 // text, for example with https://.
 
 const (
-	blockBytes      = 4
-	blockHashBits   = 16 // enough bits that few hashes belong to a secret
-	maxIndexedBytes = 64 // of each secret
+	blockBytes    = 4
+	blockStride   = minRedactedBytes - blockBytes + 1
+	blockHashBits = 15 // few hashes belong to a secret, and the filter fits into the CPU's L1 cache
 )
 
 // secretMatcher searches text for secret values.
 type secretMatcher struct {
-	values      []redaction // longest first; each has at least blockBytes bytes
-	stride      int
-	blockFilter [1 << blockHashBits / 64]uint64 // the hashes of the keys of blocks
+	values      []redaction              // longest first; each has at least minRedactedBytes bytes
+	blockFilter [1 << blockHashBits]byte // 1 for the hash of each key of blocks
 	blocks      map[uint32][]blockPosition
 }
 
@@ -33,14 +32,12 @@ type blockPosition struct {
 func hashBlock(block uint32) uint32 { return block * 0x9E3779B1 >> (32 - blockHashBits) }
 
 func newSecretMatcher(values []redaction) *secretMatcher {
-	indexed := min(len(values[len(values)-1].value), maxIndexedBytes)
-	s := &secretMatcher{values: values, stride: indexed - blockBytes + 1, blocks: map[uint32][]blockPosition{}}
+	s := &secretMatcher{values: values, blocks: map[uint32][]blockPosition{}}
 	for _, v := range values {
-		for offset := len(v.value) - indexed; offset+blockBytes <= len(v.value); offset++ {
+		for offset := len(v.value) - minRedactedBytes; offset+blockBytes <= len(v.value); offset++ {
 			block := binary.LittleEndian.Uint32(v.value[offset:])
 			s.blocks[block] = append(s.blocks[block], blockPosition{v.value, offset})
-			hash := hashBlock(block)
-			s.blockFilter[hash/64] |= 1 << (hash % 64)
+			s.blockFilter[hashBlock(block)] = 1
 		}
 	}
 	return s
@@ -49,7 +46,7 @@ func newSecretMatcher(values []redaction) *secretMatcher {
 // findFirst returns the earliest secret in text and the offset of the match, or nil if there is no
 // match.
 func (s *secretMatcher) findFirst(text []byte) (found *redaction, at int) {
-	for at = s.nextCandidate(text, 0); at < len(text); at = s.nextCandidate(text, at+s.stride) {
+	for at = s.nextCandidate(text, 0); at < len(text); at = s.nextCandidate(text, at+blockStride) {
 		for _, p := range s.blocks[binary.LittleEndian.Uint32(text[at:])] {
 			if at >= p.offset && bytes.HasPrefix(text[at-p.offset:], p.value) {
 				return s.findFirstAround(text, at)
@@ -61,14 +58,29 @@ func (s *secretMatcher) findFirst(text []byte) (found *redaction, at int) {
 
 // nextCandidate returns the offset of the next sampled block that passes the filter, or len(text).
 func (s *secretMatcher) nextCandidate(text []byte, from int) int {
-	filter, stride := &s.blockFilter, s.stride
-	for at := from; at+blockBytes <= len(text); at += stride {
-		hash := hashBlock(binary.LittleEndian.Uint32(text[at : at+blockBytes]))
-		if filter[hash/64]&(1<<(hash%64)) != 0 {
+	at := from
+	// The constant offsets let the compiler omit the bounds checks, and eight blocks share one branch.
+	for ; at+8*blockStride <= len(text); at += 8 * blockStride {
+		group := (*[8 * blockStride]byte)(text[at:])
+		hits := s.filter(group[0*blockStride:]) | s.filter(group[1*blockStride:])
+		hits |= s.filter(group[2*blockStride:]) | s.filter(group[3*blockStride:])
+		hits |= s.filter(group[4*blockStride:]) | s.filter(group[5*blockStride:])
+		hits |= s.filter(group[6*blockStride:]) | s.filter(group[7*blockStride:])
+		if hits != 0 {
+			break
+		}
+	}
+	for ; at+blockBytes <= len(text); at += blockStride {
+		if s.filter(text[at:]) != 0 {
 			return at
 		}
 	}
 	return len(text)
+}
+
+// filter returns 0 if the block at the start of text belongs to no secret.
+func (s *secretMatcher) filter(text []byte) byte {
+	return s.blockFilter[hashBlock(binary.LittleEndian.Uint32(text))]
 }
 
 // findFirstAround returns the earliest secret, given the first sampled block that belongs to a secret.

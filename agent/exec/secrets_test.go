@@ -45,18 +45,26 @@ func (p *smallBufferReader) Read(b []byte) (int, error) {
 }
 
 // TestRedactionHandlesSecretsSplitAcrossReads compares streaming redaction with a search of the
-// whole text. The alphabet has two letters, so that partial and overlapping matches are common.
+// whole text. The text consists of parts of the secrets, so that partial and overlapping matches are common.
 func TestRedactionHandlesSecretsSplitAcrossReads(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		letters := rapid.SampledFrom([]byte("ab"))
-		values := rapid.SliceOfNDistinct(rapid.SliceOfN(letters, 4, 7), 1, 3, func(b []byte) string { return string(b) }).Draw(r, "values")
+		secret := rapid.SliceOfN(letters, minRedactedBytes, 2*minRedactedBytes)
+		values := rapid.SliceOfNDistinct(secret, 1, 3, func(b []byte) string { return string(b) }).Draw(r, "values")
 		var o loadedSecrets
 		for _, v := range values {
 			o.redactions = append(o.redactions, redaction{v, []byte("[" + strings.ToUpper(string(v)) + "]")})
 		}
-		text := rapid.SliceOfN(letters, 0, 60).Draw(r, "text")
-		veiled := sortRedactions(o).redactReader(&randomChunkReader{bytes.Clone(text), func() int { return rapid.IntRange(1, 9).Draw(r, "cut") }})
-		got, err := io.ReadAll(&smallBufferReader{veiled, rapid.IntRange(1, 12).Draw(r, "room")})
+		var text []byte
+		for range rapid.IntRange(0, 12).Draw(r, "pieces") {
+			value := rapid.SampledFrom(values).Draw(r, "value")
+			cut := rapid.IntRange(0, len(value)).Draw(r, "split")
+			other := bytes.Repeat([]byte("c"), rapid.IntRange(0, 200).Draw(r, "gap"))
+			text = append(text, rapid.SampledFrom([][]byte{value, value[:cut], value[cut:], other}).Draw(r, "piece")...)
+		}
+		readSizes := rapid.IntRange(1, rapid.SampledFrom([]int{12, 500}).Draw(r, "longest read"))
+		veiled := sortRedactions(o).redactReader(&randomChunkReader{bytes.Clone(text), func() int { return readSizes.Draw(r, "cut") }})
+		got, err := io.ReadAll(&smallBufferReader{veiled, readSizes.Draw(r, "room")})
 		if err != nil {
 			r.Fatal(err)
 		}
