@@ -37,5 +37,6 @@ func (s Scope) Apply(operation func(View, Lease) error, l Lease) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(operation(view, l), view.Base.Close())
+	err = operation(view, l)
+	return errors.Join(err, view.Base.Close())
 }

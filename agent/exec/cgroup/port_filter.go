@@ -27,7 +27,9 @@ const (
 	skbSocketOffset            = 168 // in struct __sk_buff
 
 	// Offsets in struct bpf_sock. Only the remote port is in network byte order.
-	socketPortOffset, socketRemotePortOffset, socketStateOffset = 44, 48, 72
+	socketPortOffset       = 44
+	socketRemotePortOffset = 48
+	socketStateOffset      = 72
 
 	opXorReg = unix.BPF_ALU64 | unix.BPF_XOR | unix.BPF_X
 )
