@@ -180,8 +180,17 @@ func (e *taskExit) saveWrittenFiles(ctx context.Context) {
 	}
 	e.exit = e.withWrittenFilesSaved(ctx, e.assignment, e.exit)
 	if e.exit.OutputMissing && e.assignment.GetJobSubmittedMs() != 0 {
-		e.exit.AmendReason(e.exit.Reason + "; to download the files that the job wrote, run: llmos pull " + e.assignment.GetTask().GetJobId())
+		e.exit.AmendReason(e.exit.Reason + "; " + pullHint(e.assignment))
 	}
+}
+
+// pullHint returns the advice for downloading the written files of a job. One download has the files of one rank.
+func pullHint(a *pb.Assignment) string {
+	task := a.GetTask()
+	if a.GetAttempt().GetWorldSize() > 1 {
+		return fmt.Sprintf("to download the files, run this command for each rank: llmos pull --rank %d %s", task.GetRank(), task.GetJobId())
+	}
+	return "to download the files that the job wrote, run: llmos pull " + task.GetJobId()
 }
 
 // noteStoredSaves records whether the gang's later steps can do without the task.

@@ -63,6 +63,15 @@ roles:
 	l.runProgram("", "grep", "-r", ".", "best").checkOutput(0, "weights:old")
 }
 
+func TestUnstorableOutputOfAnotherRankNamesThatRanksFiles(t *testing.T) {
+	l := startLaptop(t, 1)
+	l.runCLI("run", "--wait", "--name", "tune", "-n", "2", "--save", "out=model", "--",
+		"sh", "-c", "mkdir out; echo rank-$RANK >out/shard; test $RANK = 0 || ln -s /no/such/file out/link").
+		checkOutput(1, "for each rank: llmos pull --rank 1 tune-1")
+	l.runCLI("pull", "--rank", "1", "tune-1", "saved").checkOutput(0)
+	l.runProgram("", "cat", "saved/out/shard").checkOutput(0, "rank-1")
+}
+
 func TestOutputMergesTheFilesOfAllRanks(t *testing.T) {
 	const shards = "mkdir -p out/sub; echo new-$RANK >out/sub/shard-$RANK; echo same >out/config"
 	l := startLaptop(t, 2, "--devices", "2xH100-80GB")
