@@ -93,10 +93,12 @@ func TestAnnouncedSaveThatIsMissingRetainsNothing(t *testing.T) {
 			task := &pb.Task{Id: "j-1.e1.r0", JobId: "j-1", Epoch: 1}
 			taskDir := site.TaskDir(task.Id)
 			home := exec.HomeDir(taskDir)
-			if err := errors.Join(os.MkdirAll(home, 0o755), os.WriteFile(filepath.Join(home, existing), []byte("weights"), 0o644)); err != nil {
+			err = errors.Join(os.MkdirAll(home, 0o755), os.WriteFile(filepath.Join(home, existing), []byte("weights"), 0o644))
+			if err != nil {
 				t.Fatal(err)
 			}
-			saver := Open(t.Context(), manager, &pb.Assignment{Task: task, Role: &pb.RoleSpec{}, Checkpoint: &pb.CheckpointSpec{Path: "out"}})
+			assignment := &pb.Assignment{Task: task, Role: &pb.RoleSpec{}, Checkpoint: &pb.CheckpointSpec{Path: "out"}}
+			saver := Open(t.Context(), manager, assignment)
 			defer saver.Close()
 
 			saver.Scan([]exec.CheckpointNotice{{Number: 1, Step: 1, Path: "step-1"}, {Number: 2, Step: 2, Path: "step-2"}}, false)
