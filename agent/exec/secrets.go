@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/proto/taskconventions"
 )
 
 // This file delivers secrets to tasks. Secrets are files in an in-memory directory that is removed
@@ -174,4 +176,14 @@ func (f SecretFiles) load() (o loadedSecrets, err error) {
 		}
 	}
 	return sortRedactions(o), nil
+}
+
+// withServiceKey also redacts the API key for the job's services, if env has that key.
+func (s loadedSecrets) withServiceKey(env []string) loadedSecrets {
+	for _, entry := range env {
+		if key, isKey := strings.CutPrefix(entry, taskconventions.EnvServiceKey+"="); isKey {
+			s.addRedaction(taskconventions.EnvServiceKey, []byte(key))
+		}
+	}
+	return sortRedactions(s)
 }

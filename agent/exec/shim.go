@@ -232,6 +232,7 @@ func (s *shim) executeTask() Exit {
 	if s.secrets, err = s.spec.Secrets.load(); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err))
 	}
+	s.secrets = s.secrets.withServiceKey(s.spec.Env)
 	s.spec.Env = append(s.spec.Env, s.secrets.env...)
 	stopRenewals := s.startOutputLeases()
 	defer func() { s.hasBlockedRenewal = stopRenewals() }()

@@ -2,6 +2,7 @@ package tenants
 
 import (
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -123,6 +124,13 @@ func TestViewerReadsNoSecretInLogOrCommand(t *testing.T) {
 			t.Errorf("llmos %v printed for a viewer:\n%s\nwant [hidden] instead of the key", args, out)
 		}
 	}
+}
+
+func TestLogMasksTheServiceKey(t *testing.T) {
+	c := startOwnerTestbed(t)
+	key := c.startRun()
+	c.waitForKeyStatus(key, http.StatusOK)
+	c.checkCLIOutput(nil, 0, "key=[secret LLMOS_SERVICE_KEY].", "logs", "rl-1")
 }
 
 func TestAdministratorsPushAndKeyBelongToOneQueue(t *testing.T) {

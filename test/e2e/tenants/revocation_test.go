@@ -60,7 +60,8 @@ trap 'save 2; exit 0' TERM; save 1; sleep 3600 & wait`
 // startRun starts a job with a service, and returns the service key.
 func (c *ownerTestbed) startRun() string {
 	c.run("rl", "echo key=$LLMOS_SERVICE_KEY.; sleep 3600", "services: [{name: reward, command: exec python3 -m http.server $LLMOS_PORT_HTTP, "+smallTask+"}]")
-	return regexp.MustCompile(`key=(\S+)\.`).FindStringSubmatch(c.WaitForLog("rl-1", "key="))[1]
+	c.WaitForLog("rl-1", "key=")
+	return strings.TrimSpace(c.mustRunCLI(c.olga, "exec", "-n", "rl-1", "--", "printenv", "LLMOS_SERVICE_KEY"))
 }
 
 func (c *ownerTestbed) waitForKeyStatus(key string, want int) {
