@@ -45,7 +45,7 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 			return err
 		}
 		p.requests[spec] = request
-		passUmask(spec) // after describeRequest, so that a retry can have another umask
+		PassUmask(spec) // after describeRequest, so that a retry can have another umask
 		if err := p.checkBeforeImport(ctx, spec, len(specs) > 1); err != nil {
 			if p.LocateError != nil {
 				return p.LocateError(err, i)
@@ -62,13 +62,14 @@ func (p *Preparer) PrepareJobs(ctx context.Context, specs ...*pb.JobSpec) error 
 	return nil
 }
 
-// passUmask gives a job's tasks the umask of this process.
-func passUmask(spec *pb.JobSpec) {
-	if processUmask == taskconventions.DefaultUmask {
-		return
+// PassUmask gives a job's tasks the umask of this process, also if spec comes from an earlier job.
+func PassUmask(spec *pb.JobSpec) {
+	var umask string
+	if processUmask != taskconventions.DefaultUmask {
+		umask = taskconventions.FormatUmask(processUmask)
 	}
 	for _, role := range subjobs.Roles(spec) {
-		role.Umask = taskconventions.FormatUmask(processUmask)
+		role.Umask = umask
 	}
 }
 

@@ -17,6 +17,8 @@ func TestTasksGetTheSubmittersUmask(t *testing.T) {
 	withUmask("002", write...).checkOutput(0, "write-1", "!write-2")
 	withUmask("022", "run", "--follow", "--input", "model", "--", "sh", "-c", `umask; cat "$LLMOS_INPUTS/model/model"`).
 		checkOutput(0, "0022", "weights")
+	withUmask("022", "run", "--follow", "--again", "write-1").checkOutput(0, "mode 644")
+	withUmask("027", "run", "--follow", "--again", "write-2").checkOutput(0, "mode 640")
 
 	withUmask("007", "run", "--name", "box", "--", "sleep", "600").checkOutput(0)
 	wait.For(t, "the job to start", func() bool { return l.inShell("true").code == 0 })

@@ -99,6 +99,7 @@ func specForRerun(a *clibase.App, cmd *cobra.Command, s *clibase.Session, r *Run
 		removeWrittenFilesInput(spec.Roles[0])
 	}
 	submit.RemoveSharedGitLabels(spec)
+	submit.PassUmask(spec)
 	if err := inspectcmd.LabelSweepRerun(ctx, s, id, spec); err != nil {
 		return nil, "", s.DiagnoseError(err)
 	}
