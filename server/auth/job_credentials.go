@@ -18,7 +18,7 @@ import (
 const hiddenValue = "[hidden]"
 
 const (
-	credentialFlag     = `--(?:[\w.-]+[-_.])?(?:api[-_]?key|(?:hf|hub|auth|access)[-_]token|password)`
+	credentialFlag     = `--(?:token|(?:[\w.-]+[-_.])?(?:(?:api|wandb)[-_]?key|(?:hf|hub|auth|access)[-_]token|password))`
 	credentialVariable = `\b\w*(?:API_KEY|_TOKEN|PASSWORD|SECRET_ACCESS_KEY)`
 	// literalValue is a word of a shell script that starts with neither an expansion nor a dash.
 	literalValue = `(?:'[^']+'|"[^"$][^"]*"|[^\s'"$;&|\\-][^\s;&|]*)`

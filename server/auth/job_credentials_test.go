@@ -16,6 +16,8 @@ func TestMaskCommandHidesOnlyCredentials(t *testing.T) {
 		"sh|-c|VLLM_API_KEY='a b' vllm --api-key \\\n abc; x": "sh|-c|VLLM_API_KEY=[hidden] vllm --api-key \\\n [hidden]; x",
 		`sh|-c|train --hf_token "hf_1" --password=x`:          `sh|-c|train --hf_token [hidden] --password=[hidden]`,
 		`sh|-c|vllm --api-key "$KEY" --api-key $(cat key)`:    "",
+		"sh|-c|hf auth login --token hf_1; train":             "sh|-c|hf auth login --token [hidden]; train",
+		"train|--token|hf_1|--tokenizer|t|--wandb_key=abc":    "train|--token|[hidden]|--tokenizer|t|--wandb_key=[hidden]",
 		"train|--eos-token|end|--max-tokens=5|--sort-key|a":   "",
 		"llama-server|--api-key-file|keys":                    "",
 	} {
