@@ -23,11 +23,15 @@ const (
 	// literalValue is a word of a shell script that starts with neither an expansion nor a dash.
 	literalValue = `(?:'[^']+'|"[^"$][^"]*"|[^\s'"$;&|\\-][^\s;&|]*)`
 	wordBreak    = `(?:[ \t]|\\\r?\n)+`
+	// credentialPrefix precedes a credential in a header, or in the login command of Weights & Biases.
+	credentialPrefix = `(?:Authorization: *(?:Bearer|Basic|[Tt]oken) +|\bwandb login +(?:--relogin +)?)`
 )
 
 var (
-	isCredentialFlag = lazyregexp.New(`^` + credentialFlag + `$`)
-	credentialInText = lazyregexp.New(`(` + credentialFlag + `(?:=|` + wordBreak + `)|` + credentialVariable + `=)` + literalValue)
+	isCredentialFlag   = lazyregexp.New(`^` + credentialFlag + `$`)
+	credentialInText   = lazyregexp.New(`(` + credentialFlag + `(?:=|` + wordBreak + `)|` + credentialVariable + `=)` + literalValue)
+	prefixedCredential = lazyregexp.New(`(` + credentialPrefix + `)\w[\w.~+/=-]*`)
+	passwordInURL      = lazyregexp.New(`(://[^\s/:@]*:)[^\s/@$][^\s/@]*@`)
 )
 
 // RedactJobEnv removes the environment variables from a job view, and masks the credentials in its commands,
@@ -71,8 +75,8 @@ func withoutCredentials(spec *pb.JobSpec) *pb.JobSpec {
 	return spec
 }
 
-// maskCommand returns a copy of a command without the values of flags such as --api-key, and of variables such as
-// HF_TOKEN. A word can be a shell script.
+// maskCommand returns a copy of a command without the values of flags such as --api-key, variables such as HF_TOKEN,
+// Authorization headers and the passwords in URLs. A word can be a shell script.
 func maskCommand(words []string) []string {
 	masked := slices.Clone(words)
 	followsFlag := false
@@ -81,7 +85,7 @@ func maskCommand(words []string) []string {
 		case followsFlag && !isFlag: // vLLM accepts several keys
 			masked[i] = hiddenValue
 		case mayContainCredential(word):
-			masked[i] = credentialInText().ReplaceAllString(word, "${1}"+hiddenValue)
+			masked[i] = maskText(word)
 			followsFlag = isCredentialFlag().MatchString(word)
 		default:
 			followsFlag = false
@@ -90,8 +94,14 @@ func maskCommand(words []string) []string {
 	return masked
 }
 
+func maskText(text string) string {
+	text = credentialInText().ReplaceAllString(text, "${1}"+hiddenValue)
+	text = prefixedCredential().ReplaceAllString(text, "${1}"+hiddenValue)
+	return passwordInURL().ReplaceAllString(text, "${1}"+hiddenValue+"@")
+}
+
 // mayContainCredential spares a list of many jobs the regular expressions.
 func mayContainCredential(word string) bool {
-	parts := []string{"key", "token", "password", "KEY", "TOKEN", "PASSWORD"}
+	parts := []string{"key", "token", "password", "KEY", "TOKEN", "PASSWORD", "Authorization", "wandb login", "@"}
 	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(word, part) })
 }
