@@ -47,7 +47,11 @@ func (c *Controller) serviceAccess(t *pb.Task, j *pb.Job) *pb.ServiceAccess {
 		addrs := &pb.ServiceAddresses{Name: service.Serving.Owner.Name, JobId: service.Id}
 		for slot, id := range service.Serving.Owner.Slots {
 			if !isolated && slices.Contains(j.Spec.Roles[0].Ports, subjobs.ReplicaPort(i, slot)) {
-				addrs.Replicas = append(addrs.Replicas, forward(first, subjobs.ReplicaPort(i, slot), c.forwardToReplica(id)))
+				to := &pb.PortForward{}
+				if t.Rank == 0 { // the other tasks need only the address
+					to = c.forwardToReplica(id)
+				}
+				addrs.Replicas = append(addrs.Replicas, forward(first, subjobs.ReplicaPort(i, slot), to))
 			}
 		}
 		access.Services = append(access.Services, addrs)
