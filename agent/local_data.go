@@ -136,6 +136,7 @@ func (m *localDataMonitor) update(change func(*pb.LocalData)) {
 		MissingDiskBytes: m.endedTasks.MissingDiskBytes(),
 		SpareDiskBytes:   m.endedTasks.SpareDiskBytes(),
 		DeletedFiles:     m.endedTasks.DeletedFiles(),
+		MergedIndex:      m.endedTasks.MergedIndex(),
 	}
 	change(data)
 	if old == nil || !proto.Equal(old, data) {

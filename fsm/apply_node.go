@@ -53,6 +53,7 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	next.OnlyDiskFull = n.OnlyDiskFull && a.txn.Supports(stateversion.FullDiskTasks)
 	next.CanReboot = n.CanReboot && a.txn.Supports(stateversion.Hooks)
 	next.LocalData = a.localDataAtStateVersion(n.LocalData)
+	next.MergedTasks = unconfirmedMerges(old.GetMergedTasks(), n.LocalData.GetMergedIndex())
 	a.applyEnrollment(enrollment, next)
 	// A leader running the previous release does not strip these fields.
 	if !a.txn.Supports(stateversion.Reachability) {

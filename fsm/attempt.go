@@ -68,7 +68,9 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 		return f
 	}
 	access.DeleteKeysOfAttempt(a.txn, jobID, epoch)
-	a.deleteOutputParts(a.txn.Job(jobID), epoch)
+	if f := a.endOutputParts(a.txn.Job(jobID), epoch); f != nil {
+		return f
+	}
 	if f := a.rejectStepWithUnknownShards(attempt); f != nil {
 		return f
 	}

@@ -31,6 +31,7 @@ func (a *applier) localDataAtStateVersion(report *pb.LocalData) *pb.LocalData {
 	if !a.txn.Supports(stateversion.LastingResults) {
 		data.MissingDiskBytes = 0
 		data.SpareDiskBytes = 0
+		data.MergedIndex = 0
 		return data
 	}
 	for _, d := range report.DeletedFiles[:min(len(report.DeletedFiles), limits.DeletedFilesPerReport)] {
@@ -51,13 +52,15 @@ func (a *applier) checkNothingIsLost(n *pb.Node) *pb.Fault {
 	return state.LocalDataFault(n)
 }
 
-// differsOnlyInLocalData reports whether two records of a node are equal apart from LocalData.
+// differsOnlyInLocalData reports whether two records of a node are equal apart from LocalData and
+// the merges that it confirms.
 func differsOnlyInLocalData(old, n *pb.Node) bool {
 	if proto.Equal(old.LocalData, n.LocalData) {
 		return false
 	}
 	same := state.CopyNode(n)
 	same.LocalData = old.LocalData
+	same.MergedTasks = old.MergedTasks
 	same.ModifyIndex = old.ModifyIndex
 	return proto.Equal(same, old)
 }

@@ -15,6 +15,9 @@ import (
 // life of any attempt, because the output would lack an expired part.
 const outputPartRetentionMS = 10 * 365 * 24 * 60 * 60 * 1000
 
+// maxMergedTasks limits Node.merged_tasks. The parts of a dropped entry stay protected.
+const maxMergedTasks = 4096
+
 // isOutputPart reports whether v is the part of a live task on the given node.
 func (a *applier) isOutputPart(nodeID string, v *pb.ArtifactVersion) bool {
 	task := a.txn.Task(state.TaskID(v.JobId, v.Epoch, v.Rank))
@@ -48,18 +51,84 @@ func (a *applier) publishOutputPart(next *pb.ArtifactVersion) {
 	a.txn.PutArtifact(artifact)
 }
 
-// deleteOutputParts deletes the parts of an attempt that has ended. The nodes keep the original files.
-func (a *applier) deleteOutputParts(job *pb.Job, epoch uint64) {
+// endOutputParts deletes the parts of an attempt that has ended. The nodes protect the original files until
+// they learn of a merge.
+func (a *applier) endOutputParts(job *pb.Job, epoch uint64) *pb.Fault {
 	hasParts := func(role *pb.RoleSpec) bool { return slices.ContainsFunc(role.Outputs, state.MergesRanks) }
 	if !a.txn.Supports(stateversion.CompleteOutputs) || !slices.ContainsFunc(job.Spec.Roles, hasParts) {
-		return
+		return nil
 	}
+	isMerged := map[string]bool{} // by role
 	for _, task := range a.txn.JobTasks(job.Id, epoch) {
-		for _, out := range state.PartOutputs(job, task) {
-			for _, v := range a.txn.ArtifactVersions(state.OutputPartArtifact(job, task, out)) {
-				a.txn.DeleteArtifactVersion(v)
-				a.updateArtifactAfterRemoval(v)
+		isSuccess := task.State == pb.TaskState_TASK_STATE_SUCCEEDED
+		if task.Index == 0 {
+			isMerged[task.Role] = isSuccess
+		}
+		var f *pb.Fault
+		switch hadParts := a.deleteOutputParts(job, task); {
+		case !hadParts || !isSuccess:
+		case isMerged[task.Role]:
+			f = a.addMergedTask(task, false)
+		default:
+			next := state.CopyTask(task)
+			next.UnstoredFiles = true
+			f = a.txn.PutTask(next)
+		}
+		if f != nil {
+			return f
+		}
+	}
+	return a.supersedeOutputParts(job, epoch, isMerged)
+}
+
+// deleteOutputParts deletes the parts of a task, and reports whether the task had any.
+func (a *applier) deleteOutputParts(job *pb.Job, task *pb.Task) (hadParts bool) {
+	for _, out := range state.PartOutputs(job, task) {
+		for _, v := range a.txn.ArtifactVersions(state.OutputPartArtifact(job, task, out)) {
+			a.txn.DeleteArtifactVersion(v)
+			a.updateArtifactAfterRemoval(v)
+			hadParts = true
+		}
+	}
+	return hadParts
+}
+
+// supersedeOutputParts ends the protection of the earlier attempts' parts, for the roles whose outputs
+// the given attempt has published.
+func (a *applier) supersedeOutputParts(job *pb.Job, epoch uint64, isMerged map[string]bool) *pb.Fault {
+	for epoch--; a.txn.Attempt(job.Id, epoch) != nil; epoch-- {
+		for _, task := range a.txn.JobTasks(job.Id, epoch) {
+			mayHaveParts := task.UnstoredFiles || task.State == pb.TaskState_TASK_STATE_LOST
+			if !isMerged[task.Role] || !mayHaveParts || len(state.PartOutputs(job, task)) == 0 {
+				continue
+			}
+			if f := a.addMergedTask(task, true); f != nil {
+				return f
 			}
 		}
 	}
+	return nil
+}
+
+// addMergedTask records a merge in the task's node, because the job can leave the state while the agent is down.
+func (a *applier) addMergedTask(task *pb.Task, isSuperseded bool) *pb.Fault {
+	node := a.txn.Node(task.NodeId)
+	if node == nil {
+		return nil
+	}
+	kept := node.MergedTasks[max(len(node.MergedTasks)-maxMergedTasks+1, 0):]
+	next := state.CopyNode(node)
+	next.MergedTasks = append(slices.Clone(kept), &pb.MergedTask{TaskId: task.Id, Index: a.txn.Index(), Superseded: isSuperseded})
+	return a.txn.PutNode(next)
+}
+
+// unconfirmedMerges returns the merges after the last one with the confirmed index. An index from before a restore
+// can exceed all others, so only an equal index counts.
+func unconfirmedMerges(merges []*pb.MergedTask, confirmed uint64) []*pb.MergedTask {
+	for i, m := range slices.Backward(merges) {
+		if m.Index == confirmed {
+			return merges[i+1:]
+		}
+	}
+	return merges
 }

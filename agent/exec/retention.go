@@ -27,6 +27,13 @@ const retainMarkerFile = "held"
 // unstoredMarkerFile marks a task with written files that no other node has.
 const unstoredMarkerFile = "unstored"
 
+// partsMarkerFile marks a task with parts of merged outputs that no artifact is known to have. The file contains
+// the task's ID, because a directory of reused processes has another name.
+const partsMarkerFile = "parts"
+
+// supersededMarkerFile replaces partsMarkerFile when a later attempt has published the outputs.
+const supersededMarkerFile = "superseded"
+
 // PendingSavesFile lists the files of a finished task that only a partial step includes.
 const PendingSavesFile = "pending"
 
@@ -67,6 +74,42 @@ func MarkUnstoredFiles(dir string) error {
 	return writeMarker(dir, unstoredMarkerFile, "")
 }
 
+// MarkOutputParts records that the working directory of the task in dir has the only lasting copy of the task's
+// parts of merged outputs.
+func MarkOutputParts(dir, taskID string) error {
+	return writeMarker(dir, partsMarkerFile, taskID)
+}
+
+// OutputPartsOwner returns the task ID that was passed to MarkOutputParts, or "".
+func OutputPartsOwner(dir string) string {
+	id, _ := os.ReadFile(filepath.Join(dir, partsMarkerFile))
+	return string(id)
+}
+
+// UnmarkOutputParts undoes MarkOutputParts.
+func UnmarkOutputParts(dir string) error {
+	return os.RemoveAll(filepath.Join(dir, partsMarkerFile))
+}
+
+// SupersedeOutputParts records that a later attempt has published the outputs. The parts of the task in dir
+// remain results, but no longer count as unstored.
+func SupersedeOutputParts(dir string) error {
+	if !hasMarker(dir, partsMarkerFile) {
+		return nil
+	}
+	return os.Rename(filepath.Join(dir, partsMarkerFile), filepath.Join(dir, supersededMarkerFile))
+}
+
+// hasOutputParts reports whether the task in dir has parts that no output is known to include.
+func hasOutputParts(dir string) bool {
+	return hasMarker(dir, partsMarkerFile) || hasMarker(dir, supersededMarkerFile)
+}
+
+func hasMarker(dir, name string) bool {
+	_, err := os.Stat(filepath.Join(dir, name))
+	return err == nil
+}
+
 // MarkLostPaths records that the working directory of the task in dir lacks files at the given paths.
 func MarkLostPaths(dir string, paths []string) error {
 	if len(paths) == 0 {
@@ -85,16 +128,16 @@ func LostPaths(dir string) []string {
 }
 
 // HasUnstoredFiles reports whether the retained task in dir had a call of RetainWorkdir or
-// MarkUnstoredFiles. The files of a partial step do not count.
+// MarkUnstoredFiles, or has unmerged parts of outputs. The files of a partial step do not count.
 func HasUnstoredFiles(dir string) bool {
 	if info, err := os.Stat(filepath.Join(dir, retainMarkerFile)); err == nil && info.Size() == 0 {
 		return true
 	}
-	_, err := os.Stat(filepath.Join(dir, unstoredMarkerFile))
-	return err == nil || hasFallbackMarker(dir)
+	return hasMarker(dir, unstoredMarkerFile) || hasMarker(dir, partsMarkerFile) || hasFallbackMarker(dir)
 }
 
-// MarkFilesStored records that the cluster has stored all written files of the task in dir.
+// MarkFilesStored records that the cluster has stored all written files of the task in dir, apart from those
+// of MarkOutputParts.
 func MarkFilesStored(dir string) error {
 	return os.WriteFile(filepath.Join(dir, storedMarkerFile), nil, 0o600)
 }
@@ -102,7 +145,7 @@ func MarkFilesStored(dir string) error {
 // HasOnlyStoredFiles reports whether the working directory of the task in dir is known to be a mere copy.
 func HasOnlyStoredFiles(dir string) bool {
 	mark, _ := os.ReadFile(filepath.Join(dir, retainMarkerFile))
-	return string(mark) == storedFilesMark && !HasUnstoredFiles(dir)
+	return string(mark) == storedFilesMark && !HasUnstoredFiles(dir) && !hasOutputParts(dir)
 }
 
 // RetainWorkdir marks the working directory of the task in dir to be kept after the task exits.
@@ -167,6 +210,9 @@ func MinWorkdirRetention(dir string) time.Duration {
 	mark, _ := os.ReadFile(filepath.Join(dir, retainMarkerFile)) // an unreadable marker gets the longest time
 	switch string(mark) {
 	case scratchFilesMark, storedFilesMark:
+		if hasOutputParts(dir) {
+			return writtenFilesProtection
+		}
 		return 0
 	case writtenFilesMark:
 		return writtenFilesProtection

@@ -76,6 +76,7 @@ func PruneTaskDir(dir string) error {
 		switch name := e.Name(); {
 		case name == tasklog.DirName, name == exitFile, name == claimFile, name == ShippedFile, name == lostPathsFile:
 		case held && (name == workDirName || name == retainMarkerFile || name == unstoredMarkerFile || name == PendingSavesFile):
+		case held && (name == partsMarkerFile || name == supersededMarkerFile):
 		default:
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
 		}

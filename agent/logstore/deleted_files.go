@@ -65,6 +65,10 @@ func (tdr *TaskDirRetention) publishDeletions() {
 	if err := tdr.saveDeletions(); err != nil {
 		tdr.log.Warn("failed to save the list of deleted task files", "error", err)
 	}
+	tdr.signalChange()
+}
+
+func (tdr *TaskDirRetention) signalChange() {
 	select {
 	case tdr.changed <- struct{}{}:
 	default:
@@ -82,7 +86,8 @@ func (tdr *TaskDirRetention) saveDeletions() error {
 	return atomicfile.Write(tdr.deletionsPath(), data, 0o600)
 }
 
-// Changed returns a channel that receives a value after the result of DeletedFiles has changed.
+// Changed returns a channel that receives a value after the result of DeletedFiles, MergedIndex or
+// TasksWithUnstoredFiles has changed.
 func (tdr *TaskDirRetention) Changed() <-chan struct{} { return tdr.changed }
 
 // DeletedFiles returns the oldest deletions of results that the servers have not recorded.

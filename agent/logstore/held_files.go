@@ -62,8 +62,14 @@ func (tdr *TaskDirRetention) readHeldDir(id string) *heldDir {
 	if !isRetained {
 		return nil
 	}
-	return &heldDir{id: id, endedAt: since, isCopy: exec.HasOnlyStoredFiles(dir), minRetention: exec.MinWorkdirRetention(dir),
-		hasPending: hasPendingSaves(dir)}
+	return &heldDir{id: id, endedAt: since, hasPending: hasPendingSaves(dir)}
+}
+
+// classify reads whether d is a copy or a result. tdr.mu must be held, because a merge changes the answer.
+func (tdr *TaskDirRetention) classify(d *heldDir) {
+	dir := tdr.site.TaskDir(d.id)
+	d.isCopy = exec.HasOnlyStoredFiles(dir)
+	d.minRetention = exec.MinWorkdirRetention(dir)
 }
 
 func hasPendingSaves(dir string) bool {

@@ -54,8 +54,10 @@ type TaskDirRetention struct {
 	deleted   []*pb.DeletedFiles       // the deletions of results that the servers have not recorded, oldest first
 	unstored  []string                 // the members of held with results that could not be stored
 	infoCache map[string]endedTaskInfo // by task ID; an ended task's info never changes
+	partDirs  map[string]string        // the directories of reused processes that have unmerged parts, by task ID
 
 	lastDeletionMS int64
+	mergedIndex    uint64 // see pb.LocalData.MergedIndex
 }
 
 // endedTaskInfo holds the properties that determine how long an ended task is kept.
@@ -78,7 +80,7 @@ func NewTaskDirRetention(s taskenv.Site, log *slog.Logger) *TaskDirRetention {
 		EvictCaches: func() {},
 	}
 	return &TaskDirRetention{Disk: unlimited, site: s, log: log, maxTasks: maxEndedTasks, changed: make(chan struct{}, 1),
-		infoCache: map[string]endedTaskInfo{}}
+		infoCache: map[string]endedTaskInfo{}, partDirs: map[string]string{}}
 }
 
 // LoadEndedTasks starts tracking the task directories that have no journal entry. It returns the
@@ -124,6 +126,7 @@ func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans
 	defer tdr.mu.Unlock()
 	tdr.loadDeletions()
 	for _, r := range found {
+		tdr.notePartDir(r.id)
 		tdr.trackTask(r.id, tdr.readHeldDir(r.id))
 	}
 	tdr.enforceMaxTasks()
@@ -133,7 +136,7 @@ func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans
 // RetireTask deletes the files of a task that the servers no longer track, except for its log and
 // exit record.
 func (tdr *TaskDirRetention) RetireTask(id, queue string) {
-	if processes := tdr.site.DetachProcessDir(id); processes != "" {
+	if processes := tdr.detachProcessDir(id); processes != "" {
 		tdr.RetireTask(processes, queue)
 	}
 	tdr.site.RemoveShortLink(id)
@@ -188,6 +191,7 @@ func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
 	tdr.confirmDeletions(rules.GetRecordedDeletionMs())
+	tdr.recordMerges(rules.GetMergedTasks())
 	tdr.removeDeletedJobs(newDeletedJobSet(rules))
 	tdr.expireHeld(rules)
 	if before := resourcepolicy.DiskBytesToFree(tdr.Disk.Stat()); before > 0 {
@@ -260,12 +264,14 @@ func (tdr *TaskDirRetention) trackTask(id string, held *heldDir) {
 		tdr.retained = append(tdr.retained, id)
 		return
 	}
+	tdr.classify(held)
 	tdr.held = append(tdr.held, held)
 	if isExpendable(held) {
 		tdr.reclaimable.Add(held.bytes)
 	}
 	if exec.HasUnstoredFiles(tdr.site.TaskDir(id)) {
 		tdr.unstored = append(tdr.unstored, id)
+		tdr.signalChange()
 	}
 }
 
@@ -274,7 +280,7 @@ func (tdr *TaskDirRetention) trackTask(id string, held *heldDir) {
 func (tdr *TaskDirRetention) TasksWithUnstoredFiles() (ids []string) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
-	// A partial step can become usable after its task has ended.
+	// A partial step can become usable after its task has ended, and a part can be merged.
 	tdr.unstored = slices.DeleteFunc(tdr.unstored, func(id string) bool { return !exec.HasUnstoredFiles(tdr.site.TaskDir(id)) })
 	for _, id := range tdr.unstored {
 		ids = append(ids, strings.TrimSuffix(id, exec.ReusedDirSuffix))

@@ -463,6 +463,7 @@ func CopyNode(m *pb.Node) *pb.Node {
 		TaskNetwork:     m.TaskNetwork,
 		NetworkGroup:    m.NetworkGroup,
 		OnlyDiskFull:    m.OnlyDiskFull,
+		MergedTasks:     m.MergedTasks,
 	}
 }
 

@@ -135,6 +135,7 @@ func (c *Controller) broadcastLogRules() {
 type nodeFileRules struct {
 	awaitsRelease      bool
 	recordedDeletionMS int64
+	mergedIndex        uint64 // of the last element of Node.merged_tasks
 }
 
 func fileRulesOf(n *pb.Node) nodeFileRules {
@@ -142,6 +143,9 @@ func fileRulesOf(n *pb.Node) nodeFileRules {
 	rules := nodeFileRules{awaitsRelease: n.GetDrain().GetForPool() && data.GetUnstoredTasks() > 0}
 	if deleted := data.GetDeletedFiles(); len(deleted) > 0 {
 		rules.recordedDeletionMS = deleted[len(deleted)-1].DeletedMs
+	}
+	if merged := n.GetMergedTasks(); len(merged) > 0 {
+		rules.mergedIndex = merged[len(merged)-1].Index
 	}
 	return rules
 }
@@ -167,9 +171,10 @@ func (c *Controller) takeLogRules(s *session, deleted []*pb.DeletedJob) *pb.LogR
 	if common == nil {
 		return nil
 	}
-	s.fileRules = fileRulesOf(c.st.Node(s.node))
+	node := c.st.Node(s.node)
+	s.fileRules = fileRulesOf(node)
 	return &pb.LogRules{Queues: common.Queues, DeletedJobs: deleted, ResultRetentionMs: common.ResultRetentionMs,
-		AwaitsRelease: s.fileRules.awaitsRelease, RecordedDeletionMs: s.fileRules.recordedDeletionMS}
+		AwaitsRelease: s.fileRules.awaitsRelease, RecordedDeletionMs: s.fileRules.recordedDeletionMS, MergedTasks: node.GetMergedTasks()}
 }
 
 // logReplicaAddrs returns the IDs and addresses of the nodes that replicate a task's log.

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/transport/arraymerge"
@@ -46,11 +47,19 @@ func (res *Results) storePart(ctx context.Context, a *pb.Assignment, out *pb.Out
 		src.Omit[path.Join(src.Path, name)] = true
 	}
 	m, err := res.addOutput(ctx, out, src.Source, warn)
-	if err == nil && m.NumFiles() == 0 && !m.IsPacked() {
-		res.manager.Store.Unpin(m.Digest())
-		return nil, nil
+	if err != nil {
+		return nil, err
 	}
-	return m, err
+	isEmpty := m.NumFiles() == 0 && !m.IsPacked()
+	if !isEmpty && !src.isInHostDir {
+		id := a.GetTask().GetId()
+		err = exec.MarkOutputParts(res.manager.Site().TaskDir(id), id)
+	}
+	if isEmpty || err != nil {
+		res.manager.Store.Unpin(m.Digest())
+		return nil, err
+	}
+	return m, nil
 }
 
 // storeMergedOutput adds the task's i-th output to the store, together with its elements of all.

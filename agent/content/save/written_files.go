@@ -75,7 +75,8 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 	hasOnlyShards := saves.isPending() && end.State != exec.Succeeded && omitted.Files == 0
 	isScratch := !end.OutputMissing && (omitted.Bytes > maxBatchBytes || hasOnlyShards && err == nil)
 	res.markStored(a, saves, outputs, isScratch)
-	if err == nil && omitted.Files+omitted.Unreadable == 0 && !saves.isPending() && len(storedPartPaths(a, end)) == 0 {
+	res.settleParts(a, end)
+	if err == nil && omitted.Files+omitted.Unreadable == 0 && !saves.isPending() {
 		res.markCopy(a)
 	}
 	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
@@ -150,6 +151,22 @@ func (res *Results) markStored(a *pb.Assignment, saves savedPaths, outputs []str
 	}
 	if err != nil {
 		res.manager.Log().Warn("failed to record which files of a task are stored", "task", a.GetTask().GetId(), "error", err)
+	}
+}
+
+// settleParts makes the task's retirement keep the files of its parts. The files of a task that has not
+// succeeded count as written files instead.
+func (res *Results) settleParts(a *pb.Assignment, end exec.Exit) {
+	dir := res.manager.Site().TaskDir(a.GetTask().GetId())
+	isHidden := func(name string) bool { return strings.HasPrefix(name, ".") }
+	var err error
+	if end.State != exec.Succeeded {
+		err = exec.UnmarkOutputParts(dir)
+	} else if slices.ContainsFunc(storedPartPaths(a, end), isHidden) {
+		err = codecopy.KeepHiddenFiles(dir)
+	}
+	if err != nil {
+		res.manager.Log().Warn("failed to record the output parts of a task", "task", a.GetTask().GetId(), "error", err)
 	}
 }
 

@@ -322,8 +322,10 @@ type LocalData struct {
 	DeletedFiles []*DeletedFiles `protobuf:"bytes,3701,rep,name=deleted_files,json=deletedFiles,proto3" json:"deleted_files,omitempty"`
 	// The disk space that the node can fill before it lacks space, rounded down. 0 means that the space is unknown.
 	SpareDiskBytes int64 `protobuf:"varint,3702,opt,name=spare_disk_bytes,json=spareDiskBytes,proto3" json:"spare_disk_bytes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The index of the latest MergedTask that the agent has recorded, or 0.
+	MergedIndex   uint64 `protobuf:"varint,3703,opt,name=merged_index,json=mergedIndex,proto3" json:"merged_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LocalData) Reset() {
@@ -426,6 +428,74 @@ func (x *LocalData) GetSpareDiskBytes() int64 {
 	return 0
 }
 
+func (x *LocalData) GetMergedIndex() uint64 {
+	if x != nil {
+		return x.MergedIndex
+	}
+	return 0
+}
+
+// MergedTask names an ended task whose node no longer has to protect the task's parts of merged outputs.
+type MergedTask struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TaskId        string                 `protobuf:"bytes,1,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`           // The Raft index at which the attempt that published the outputs ended.
+	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"` // A later attempt published the outputs, so they lack the files of this task.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MergedTask) Reset() {
+	*x = MergedTask{}
+	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MergedTask) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MergedTask) ProtoMessage() {}
+
+func (x *MergedTask) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MergedTask.ProtoReflect.Descriptor instead.
+func (*MergedTask) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *MergedTask) GetTaskId() string {
+	if x != nil {
+		return x.TaskId
+	}
+	return ""
+}
+
+func (x *MergedTask) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *MergedTask) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
 // DeletedFiles reports that a node has deleted the files of an ended task.
 type DeletedFiles struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -438,7 +508,7 @@ type DeletedFiles struct {
 
 func (x *DeletedFiles) Reset() {
 	*x = DeletedFiles{}
-	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	mi := &file_llmos_v1_removal_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -450,7 +520,7 @@ func (x *DeletedFiles) String() string {
 func (*DeletedFiles) ProtoMessage() {}
 
 func (x *DeletedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_removal_proto_msgTypes[4]
+	mi := &file_llmos_v1_removal_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -463,7 +533,7 @@ func (x *DeletedFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedFiles.ProtoReflect.Descriptor instead.
 func (*DeletedFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DeletedFiles) GetTaskId() string {
@@ -504,7 +574,7 @@ type LogHandover struct {
 
 func (x *LogHandover) Reset() {
 	*x = LogHandover{}
-	mi := &file_llmos_v1_removal_proto_msgTypes[5]
+	mi := &file_llmos_v1_removal_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +586,7 @@ func (x *LogHandover) String() string {
 func (*LogHandover) ProtoMessage() {}
 
 func (x *LogHandover) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_removal_proto_msgTypes[5]
+	mi := &file_llmos_v1_removal_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +599,7 @@ func (x *LogHandover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHandover.ProtoReflect.Descriptor instead.
 func (*LogHandover) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LogHandover) GetDrainSinceMs() int64 {
@@ -572,7 +642,7 @@ type LogPeer struct {
 
 func (x *LogPeer) Reset() {
 	*x = LogPeer{}
-	mi := &file_llmos_v1_removal_proto_msgTypes[6]
+	mi := &file_llmos_v1_removal_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -584,7 +654,7 @@ func (x *LogPeer) String() string {
 func (*LogPeer) ProtoMessage() {}
 
 func (x *LogPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_removal_proto_msgTypes[6]
+	mi := &file_llmos_v1_removal_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -597,7 +667,7 @@ func (x *LogPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogPeer.ProtoReflect.Descriptor instead.
 func (*LogPeer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_removal_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LogPeer) GetNodeId() string {
@@ -651,7 +721,7 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\rServiceOnNode\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x05R\breplicas\x12\x14\n" +
-	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\xe5\x03\n" +
+	"\x05ready\x18\x03 \x01(\x05R\x05ready\"\x8f\x04\n" +
 	"\tLocalData\x12:\n" +
 	"\vquarantined\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\vquarantined\x12%\n" +
 	"\x0eunstored_tasks\x18\x02 \x01(\x05R\runstoredTasks\x127\n" +
@@ -663,7 +733,15 @@ const file_llmos_v1_removal_proto_rawDesc = "" +
 	"\x12missing_disk_bytes\x18\xf4\x1c \x01(\x03B\x04\xc0\xf3\x18\vR\x10missingDiskBytes\x12H\n" +
 	"\rdeleted_files\x18\xf5\x1c \x03(\v2\x16.llmos.v1.DeletedFilesB\n" +
 	"\xc0\xf3\x18\v\x88\x99\x19\x80\xb5\x18R\fdeletedFiles\x12/\n" +
-	"\x10spare_disk_bytes\x18\xf6\x1c \x01(\x03B\x04\xc0\xf3\x18\vR\x0espareDiskBytes\"j\n" +
+	"\x10spare_disk_bytes\x18\xf6\x1c \x01(\x03B\x04\xc0\xf3\x18\vR\x0espareDiskBytes\x12(\n" +
+	"\fmerged_index\x18\xf7\x1c \x01(\x04B\x04\xc0\xf3\x18\vR\vmergedIndex\"b\n" +
+	"\n" +
+	"MergedTask\x12\x1e\n" +
+	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\x03 \x01(\bR\n" +
+	"superseded\"j\n" +
 	"\fDeletedFiles\x12\x1e\n" +
 	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x1d\n" +
 	"\n" +
@@ -692,15 +770,16 @@ func file_llmos_v1_removal_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_removal_proto_rawDescData
 }
 
-var file_llmos_v1_removal_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_llmos_v1_removal_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_llmos_v1_removal_proto_goTypes = []any{
 	(*ContentSummary)(nil), // 0: llmos.v1.ContentSummary
 	(*RemovalLoss)(nil),    // 1: llmos.v1.RemovalLoss
 	(*ServiceOnNode)(nil),  // 2: llmos.v1.ServiceOnNode
 	(*LocalData)(nil),      // 3: llmos.v1.LocalData
-	(*DeletedFiles)(nil),   // 4: llmos.v1.DeletedFiles
-	(*LogHandover)(nil),    // 5: llmos.v1.LogHandover
-	(*LogPeer)(nil),        // 6: llmos.v1.LogPeer
+	(*MergedTask)(nil),     // 4: llmos.v1.MergedTask
+	(*DeletedFiles)(nil),   // 5: llmos.v1.DeletedFiles
+	(*LogHandover)(nil),    // 6: llmos.v1.LogHandover
+	(*LogPeer)(nil),        // 7: llmos.v1.LogPeer
 }
 var file_llmos_v1_removal_proto_depIdxs = []int32{
 	2, // 0: llmos.v1.RemovalLoss.services:type_name -> llmos.v1.ServiceOnNode
@@ -708,9 +787,9 @@ var file_llmos_v1_removal_proto_depIdxs = []int32{
 	0, // 2: llmos.v1.RemovalLoss.stored_content:type_name -> llmos.v1.ContentSummary
 	0, // 3: llmos.v1.RemovalLoss.quarantined:type_name -> llmos.v1.ContentSummary
 	0, // 4: llmos.v1.LocalData.quarantined:type_name -> llmos.v1.ContentSummary
-	4, // 5: llmos.v1.LocalData.deleted_files:type_name -> llmos.v1.DeletedFiles
-	6, // 6: llmos.v1.LogHandover.heirs:type_name -> llmos.v1.LogPeer
-	6, // 7: llmos.v1.LogHandover.senders:type_name -> llmos.v1.LogPeer
+	5, // 5: llmos.v1.LocalData.deleted_files:type_name -> llmos.v1.DeletedFiles
+	7, // 6: llmos.v1.LogHandover.heirs:type_name -> llmos.v1.LogPeer
+	7, // 7: llmos.v1.LogHandover.senders:type_name -> llmos.v1.LogPeer
 	8, // [8:8] is the sub-list for method output_type
 	8, // [8:8] is the sub-list for method input_type
 	8, // [8:8] is the sub-list for extension type_name
@@ -731,7 +810,7 @@ func file_llmos_v1_removal_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_removal_proto_rawDesc), len(file_llmos_v1_removal_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1539,7 +1539,8 @@ type LogRules struct {
 	// True if a node pool has drained the node to release its host.
 	AwaitsRelease bool `protobuf:"varint,3701,opt,name=awaits_release,json=awaitsRelease,proto3" json:"awaits_release,omitempty"`
 	// The deleted_ms of the node's latest DeletedFiles that the servers have recorded, or 0.
-	RecordedDeletionMs int64 `protobuf:"varint,3702,opt,name=recorded_deletion_ms,json=recordedDeletionMs,proto3" json:"recorded_deletion_ms,omitempty"`
+	RecordedDeletionMs int64         `protobuf:"varint,3702,opt,name=recorded_deletion_ms,json=recordedDeletionMs,proto3" json:"recorded_deletion_ms,omitempty"`
+	MergedTasks        []*MergedTask `protobuf:"bytes,3703,rep,name=merged_tasks,json=mergedTasks,proto3" json:"merged_tasks,omitempty"` // See Node.merged_tasks.
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1607,6 +1608,13 @@ func (x *LogRules) GetRecordedDeletionMs() int64 {
 		return x.RecordedDeletionMs
 	}
 	return 0
+}
+
+func (x *LogRules) GetMergedTasks() []*MergedTask {
+	if x != nil {
+		return x.MergedTasks
+	}
+	return nil
 }
 
 // Holdings lists all checkpoints that a node should store. The agent fetches missing checkpoints,
@@ -5503,13 +5511,14 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\bholdings\x18\x05 \x01(\v2\x12.llmos.v1.HoldingsR\bholdings\x12/\n" +
 	"\tlog_rules\x18\x14 \x01(\v2\x12.llmos.v1.LogRulesR\blogRules\x12\x17\n" +
 	"\x06strays\x18\xa2\x02 \x03(\tR\x06strays\x12\x1d\n" +
-	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\xd8\x02\n" +
+	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\x92\x03\n" +
 	"\bLogRules\x126\n" +
 	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x128\n" +
 	"\fdeleted_jobs\x18\xf0\x1a \x03(\v2\x14.llmos.v1.DeletedJobR\vdeletedJobs\x12/\n" +
 	"\x13result_retention_ms\x18\xf4\x1c \x01(\x03R\x11resultRetentionMs\x12&\n" +
 	"\x0eawaits_release\x18\xf5\x1c \x01(\bR\rawaitsRelease\x121\n" +
-	"\x14recorded_deletion_ms\x18\xf6\x1c \x01(\x03R\x12recordedDeletionMs\x1aN\n" +
+	"\x14recorded_deletion_ms\x18\xf6\x1c \x01(\x03R\x12recordedDeletionMs\x128\n" +
+	"\fmerged_tasks\x18\xf7\x1c \x03(\v2\x14.llmos.v1.MergedTaskR\vmergedTasks\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
 	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.LogBoundsR\x05value:\x028\x01\"\xc6\x01\n" +
@@ -5993,66 +6002,67 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*VolumeOrders)(nil),              // 80: llmos.v1.VolumeOrders
 	(*ShutNode)(nil),                  // 81: llmos.v1.ShutNode
 	(*DeletedJob)(nil),                // 82: llmos.v1.DeletedJob
-	(*TreeRetention)(nil),             // 83: llmos.v1.TreeRetention
-	(*StoredVersion)(nil),             // 84: llmos.v1.StoredVersion
-	(*Task)(nil),                      // 85: llmos.v1.Task
-	(*RoleSpec)(nil),                  // 86: llmos.v1.RoleSpec
-	(*Allocation)(nil),                // 87: llmos.v1.Allocation
-	(*Attempt)(nil),                   // 88: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),            // 89: llmos.v1.CheckpointSpec
-	(Framework)(0),                    // 90: llmos.v1.Framework
-	(*OutputSpec)(nil),                // 91: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),               // 92: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),                // 93: llmos.v1.FoundImage
-	(NetworkReach)(0),                 // 94: llmos.v1.NetworkReach
-	(LeaseMode)(0),                    // 95: llmos.v1.LeaseMode
-	(*HookContext)(nil),               // 96: llmos.v1.HookContext
-	(*VolumeDefinition)(nil),          // 97: llmos.v1.VolumeDefinition
-	(*JobSpec)(nil),                   // 98: llmos.v1.JobSpec
-	(*ResumePoint)(nil),               // 99: llmos.v1.ResumePoint
-	(*GuardAccess)(nil),               // 100: llmos.v1.GuardAccess
-	(*WeightVersion)(nil),             // 101: llmos.v1.WeightVersion
-	(InputUse)(0),                     // 102: llmos.v1.InputUse
-	(InputLayout)(0),                  // 103: llmos.v1.InputLayout
-	(*Device)(nil),                    // 104: llmos.v1.Device
-	(MemberRole)(0),                   // 105: llmos.v1.MemberRole
-	(*LogBounds)(nil),                 // 106: llmos.v1.LogBounds
-	(*ExecInput)(nil),                 // 107: llmos.v1.ExecInput
-	(*ForwardInput)(nil),              // 108: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),         // 109: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),          // 110: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),        // 111: llmos.v1.ReadContentRequest
-	(*DirectoryProbe)(nil),            // 112: llmos.v1.DirectoryProbe
-	(*StoreWrittenFilesRequest)(nil),  // 113: llmos.v1.StoreWrittenFilesRequest
-	(*StoreSavedFilesRequest)(nil),    // 114: llmos.v1.StoreSavedFilesRequest
-	(*StatContentRequest)(nil),        // 115: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),     // 116: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),       // 117: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 118: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 119: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 120: llmos.v1.FindStoredRequest
-	(*ListManagedRequest)(nil),        // 121: llmos.v1.ListManagedRequest
-	(*DeleteManagedRequest)(nil),      // 122: llmos.v1.DeleteManagedRequest
-	(*ExtractWeightsRequest)(nil),     // 123: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 124: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 125: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 126: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 127: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 128: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 129: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 130: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 131: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 132: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 133: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 134: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 135: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 136: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 137: llmos.v1.CommitUploadResponse
-	(*ListManagedResponse)(nil),       // 138: llmos.v1.ListManagedResponse
-	(*DeleteManagedResponse)(nil),     // 139: llmos.v1.DeleteManagedResponse
-	(*ExtractWeightsResponse)(nil),    // 140: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 141: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 142: llmos.v1.RunNodeHookResponse
+	(*MergedTask)(nil),                // 83: llmos.v1.MergedTask
+	(*TreeRetention)(nil),             // 84: llmos.v1.TreeRetention
+	(*StoredVersion)(nil),             // 85: llmos.v1.StoredVersion
+	(*Task)(nil),                      // 86: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 87: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 88: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 89: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 90: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 91: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 92: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 93: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 94: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 95: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 96: llmos.v1.LeaseMode
+	(*HookContext)(nil),               // 97: llmos.v1.HookContext
+	(*VolumeDefinition)(nil),          // 98: llmos.v1.VolumeDefinition
+	(*JobSpec)(nil),                   // 99: llmos.v1.JobSpec
+	(*ResumePoint)(nil),               // 100: llmos.v1.ResumePoint
+	(*GuardAccess)(nil),               // 101: llmos.v1.GuardAccess
+	(*WeightVersion)(nil),             // 102: llmos.v1.WeightVersion
+	(InputUse)(0),                     // 103: llmos.v1.InputUse
+	(InputLayout)(0),                  // 104: llmos.v1.InputLayout
+	(*Device)(nil),                    // 105: llmos.v1.Device
+	(MemberRole)(0),                   // 106: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 107: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 108: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 109: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 110: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 111: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 112: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 113: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 114: llmos.v1.StoreWrittenFilesRequest
+	(*StoreSavedFilesRequest)(nil),    // 115: llmos.v1.StoreSavedFilesRequest
+	(*StatContentRequest)(nil),        // 116: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 117: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 118: llmos.v1.FetchContentRequest
+	(*UploadPartRequest)(nil),         // 119: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 120: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 121: llmos.v1.FindStoredRequest
+	(*ListManagedRequest)(nil),        // 122: llmos.v1.ListManagedRequest
+	(*DeleteManagedRequest)(nil),      // 123: llmos.v1.DeleteManagedRequest
+	(*ExtractWeightsRequest)(nil),     // 124: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 125: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 126: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 127: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 128: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 129: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 130: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 131: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 132: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 133: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 134: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 135: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 136: llmos.v1.FetchProgress
+	(*UploadPartResponse)(nil),        // 137: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 138: llmos.v1.CommitUploadResponse
+	(*ListManagedResponse)(nil),       // 139: llmos.v1.ListManagedResponse
+	(*DeleteManagedResponse)(nil),     // 140: llmos.v1.DeleteManagedResponse
+	(*ExtractWeightsResponse)(nil),    // 141: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 142: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 143: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -6091,143 +6101,144 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	17,  // 33: llmos.v1.Desired.log_rules:type_name -> llmos.v1.LogRules
 	65,  // 34: llmos.v1.LogRules.queues:type_name -> llmos.v1.LogRules.QueuesEntry
 	82,  // 35: llmos.v1.LogRules.deleted_jobs:type_name -> llmos.v1.DeletedJob
-	19,  // 36: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
-	83,  // 37: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
-	70,  // 38: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
-	70,  // 39: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
-	20,  // 40: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
-	0,   // 41: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
-	84,  // 42: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
-	85,  // 43: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
-	86,  // 44: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
-	87,  // 45: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
-	88,  // 46: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
-	89,  // 47: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	19,  // 48: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
-	90,  // 49: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
-	43,  // 50: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
-	20,  // 51: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
-	40,  // 52: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
-	91,  // 53: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
-	92,  // 54: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
-	93,  // 55: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	94,  // 56: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	95,  // 57: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	39,  // 58: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	37,  // 59: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	38,  // 60: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	19,  // 61: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	66,  // 62: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	32,  // 63: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	35,  // 64: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	1,   // 65: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	96,  // 66: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	29,  // 67: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	26,  // 68: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	41,  // 69: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	25,  // 70: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
-	91,  // 71: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
-	23,  // 72: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
-	22,  // 73: llmos.v1.Assignment.guard:type_name -> llmos.v1.ReplicaGuard
-	24,  // 74: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
-	19,  // 75: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
-	97,  // 76: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	19,  // 77: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	98,  // 78: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
-	19,  // 79: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	28,  // 80: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	38,  // 81: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	99,  // 82: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	41,  // 83: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	90,  // 84: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	43,  // 85: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	20,  // 86: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	33,  // 87: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	34,  // 88: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	100, // 89: llmos.v1.PortForward.guard:type_name -> llmos.v1.GuardAccess
-	36,  // 90: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	36,  // 91: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	101, // 92: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	19,  // 93: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	19,  // 94: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	102, // 95: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	103, // 96: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	42,  // 97: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	20,  // 98: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	70,  // 99: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	48,  // 100: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	104, // 101: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	105, // 102: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	106, // 103: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 104: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 105: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	56,  // 106: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	107, // 107: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	108, // 108: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	109, // 109: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	110, // 110: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	111, // 111: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	112, // 112: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	113, // 113: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	114, // 114: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	115, // 115: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	116, // 116: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	117, // 117: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	118, // 118: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	119, // 119: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	120, // 120: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	121, // 121: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
-	122, // 122: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
-	123, // 123: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	50,  // 124: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	52,  // 125: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	54,  // 126: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	124, // 127: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	125, // 128: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	47,  // 129: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	30,  // 130: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	45,  // 131: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	60,  // 132: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	62,  // 133: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	63,  // 134: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	58,  // 135: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 136: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 137: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	57,  // 138: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	126, // 139: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	127, // 140: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	128, // 141: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	129, // 142: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	130, // 143: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	131, // 144: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	132, // 145: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	132, // 146: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	133, // 147: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	134, // 148: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	135, // 149: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	136, // 150: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	137, // 151: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	84,  // 152: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	138, // 153: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
-	139, // 154: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
-	140, // 155: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	51,  // 156: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	53,  // 157: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	55,  // 158: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	141, // 159: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	142, // 160: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	49,  // 161: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	31,  // 162: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	46,  // 163: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	61,  // 164: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	64,  // 165: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	64,  // 166: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	59,  // 167: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	136, // [136:168] is the sub-list for method output_type
-	104, // [104:136] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	83,  // 36: llmos.v1.LogRules.merged_tasks:type_name -> llmos.v1.MergedTask
+	19,  // 37: llmos.v1.Holdings.holdings:type_name -> llmos.v1.Holding
+	84,  // 38: llmos.v1.Holdings.tree_retention:type_name -> llmos.v1.TreeRetention
+	70,  // 39: llmos.v1.Holdings.removed:type_name -> llmos.v1.Checkpoint
+	70,  // 40: llmos.v1.Holding.checkpoint:type_name -> llmos.v1.Checkpoint
+	20,  // 41: llmos.v1.Holding.sources:type_name -> llmos.v1.CheckpointSource
+	0,   // 42: llmos.v1.Holding.tier:type_name -> llmos.v1.Tier
+	85,  // 43: llmos.v1.Holding.stored:type_name -> llmos.v1.StoredVersion
+	86,  // 44: llmos.v1.Assignment.task:type_name -> llmos.v1.Task
+	87,  // 45: llmos.v1.Assignment.role:type_name -> llmos.v1.RoleSpec
+	88,  // 46: llmos.v1.Assignment.allocation:type_name -> llmos.v1.Allocation
+	89,  // 47: llmos.v1.Assignment.attempt:type_name -> llmos.v1.Attempt
+	90,  // 48: llmos.v1.Assignment.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	19,  // 49: llmos.v1.Assignment.resume:type_name -> llmos.v1.Holding
+	91,  // 50: llmos.v1.Assignment.framework:type_name -> llmos.v1.Framework
+	43,  // 51: llmos.v1.Assignment.peers:type_name -> llmos.v1.Peer
+	20,  // 52: llmos.v1.Assignment.log_keepers:type_name -> llmos.v1.CheckpointSource
+	40,  // 53: llmos.v1.Assignment.inputs:type_name -> llmos.v1.AssignedInput
+	92,  // 54: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
+	93,  // 55: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
+	94,  // 56: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
+	95,  // 57: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	96,  // 58: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	39,  // 59: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	37,  // 60: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	38,  // 61: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	19,  // 62: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	66,  // 63: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	32,  // 64: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	35,  // 65: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 66: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	97,  // 67: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	29,  // 68: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	26,  // 69: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	41,  // 70: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	25,  // 71: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	92,  // 72: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
+	23,  // 73: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
+	22,  // 74: llmos.v1.Assignment.guard:type_name -> llmos.v1.ReplicaGuard
+	24,  // 75: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
+	19,  // 76: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
+	98,  // 77: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	19,  // 78: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	99,  // 79: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
+	19,  // 80: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	28,  // 81: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	38,  // 82: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	100, // 83: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	41,  // 84: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	91,  // 85: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	43,  // 86: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	20,  // 87: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	33,  // 88: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	34,  // 89: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	101, // 90: llmos.v1.PortForward.guard:type_name -> llmos.v1.GuardAccess
+	36,  // 91: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	36,  // 92: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	102, // 93: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	19,  // 94: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	19,  // 95: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	103, // 96: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	104, // 97: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	42,  // 98: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	20,  // 99: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	70,  // 100: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	48,  // 101: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	105, // 102: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	106, // 103: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	107, // 104: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 105: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 106: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	56,  // 107: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	108, // 108: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	109, // 109: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	110, // 110: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	111, // 111: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	112, // 112: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	113, // 113: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	114, // 114: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	115, // 115: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	116, // 116: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	117, // 117: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	118, // 118: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	119, // 119: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	120, // 120: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	121, // 121: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	122, // 122: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
+	123, // 123: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
+	124, // 124: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	50,  // 125: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	52,  // 126: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	54,  // 127: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	125, // 128: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	126, // 129: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	47,  // 130: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	30,  // 131: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	45,  // 132: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	60,  // 133: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	62,  // 134: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	63,  // 135: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	58,  // 136: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 137: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 138: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	57,  // 139: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	127, // 140: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	128, // 141: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	129, // 142: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	130, // 143: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	131, // 144: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	132, // 145: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	133, // 146: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	133, // 147: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	134, // 148: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	135, // 149: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	136, // 150: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	137, // 151: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	138, // 152: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	85,  // 153: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	139, // 154: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
+	140, // 155: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
+	141, // 156: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	51,  // 157: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	53,  // 158: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	55,  // 159: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	142, // 160: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	143, // 161: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	49,  // 162: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	31,  // 163: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	46,  // 164: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	61,  // 165: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	64,  // 166: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	64,  // 167: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	59,  // 168: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	137, // [137:169] is the sub-list for method output_type
+	105, // [105:137] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }

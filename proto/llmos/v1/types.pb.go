@@ -5706,7 +5706,8 @@ type Task struct {
 	Unkept string `protobuf:"bytes,130,opt,name=unkept,proto3" json:"unkept,omitempty"`
 	// The task has succeeded, and its last checkpoint has every save in its checkpoint directory.
 	SavesStored bool `protobuf:"varint,2800,opt,name=saves_stored,json=savesStored,proto3" json:"saves_stored,omitempty"`
-	// Some files that the task wrote are only on its node. Job.files_notice describes them.
+	// Some files that the task wrote are only on its node: those that Job.files_notice describes, or a part
+	// of an output that was not merged.
 	UnstoredFiles bool `protobuf:"varint,2801,opt,name=unstored_files,json=unstoredFiles,proto3" json:"unstored_files,omitempty"`
 	// The job has finished, and only a partial step has some files that the task saved.
 	PartialSave bool `protobuf:"varint,2802,opt,name=partial_save,json=partialSave,proto3" json:"partial_save,omitempty"`
@@ -6235,7 +6236,9 @@ type Node struct {
 	NetworkGroup string `protobuf:"bytes,3520,opt,name=network_group,json=networkGroup,proto3" json:"network_group,omitempty"`
 	// True if a lack of free disk space or inodes is the only cause of unfit. The node then still accepts a task
 	// that mounts one of the node's volumes, so that a user can delete files.
-	OnlyDiskFull  bool `protobuf:"varint,3600,opt,name=only_disk_full,json=onlyDiskFull,proto3" json:"only_disk_full,omitempty"`
+	OnlyDiskFull bool `protobuf:"varint,3600,opt,name=only_disk_full,json=onlyDiskFull,proto3" json:"only_disk_full,omitempty"`
+	// The merges that the agent has not confirmed through LocalData.merged_index, oldest first. Set by the servers.
+	MergedTasks   []*MergedTask `protobuf:"bytes,3703,rep,name=merged_tasks,json=mergedTasks,proto3" json:"merged_tasks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6695,6 +6698,13 @@ func (x *Node) GetOnlyDiskFull() bool {
 		return x.OnlyDiskFull
 	}
 	return false
+}
+
+func (x *Node) GetMergedTasks() []*MergedTask {
+	if x != nil {
+		return x.MergedTasks
+	}
+	return nil
 }
 
 // TaskNetwork describes the network that NCCL uses on a node, unless a job sets another one.
@@ -10928,7 +10938,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\x12+\n" +
 	"\x0eunified_memory\x18\x11 \x01(\bB\x04\xc0\xf3\x18\aR\runifiedMemory\x12/\n" +
 	"\rnvlink_domain\x18\x12 \x01(\tB\n" +
-	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xf1\x15\n" +
+	"\xc0\xf3\x18\a\x80\x99\x19\x80\x80@R\fnvlinkDomain\"\xb7\x16\n" +
 	"\x04Node\x12\x15\n" +
 	"\x02id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x02id\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1a\n" +
@@ -11019,7 +11029,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\rnetwork_group\x18\xc0\x1b \x01(\tB\n" +
 	"\xc0\xf3\x18\n" +
 	"\x80\x99\x19\x80\x80@R\fnetworkGroup\x12+\n" +
-	"\x0eonly_disk_full\x18\x90\x1c \x01(\bB\x04\xc0\xf3\x18\vR\fonlyDiskFull\x1a9\n" +
+	"\x0eonly_disk_full\x18\x90\x1c \x01(\bB\x04\xc0\xf3\x18\vR\fonlyDiskFull\x12D\n" +
+	"\fmerged_tasks\x18\xf7\x1c \x03(\v2\x14.llmos.v1.MergedTaskB\n" +
+	"\xc0\xf3\x18\v\x88\x99\x19\x80\xb5\x18R\vmergedTasks\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\x04\n" +
@@ -11712,13 +11724,14 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*HookFailure)(nil),        // 128: llmos.v1.HookFailure
 	(*LocalData)(nil),          // 129: llmos.v1.LocalData
 	(*PrologHistory)(nil),      // 130: llmos.v1.PrologHistory
-	(*ChargedGpuMeter)(nil),    // 131: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 132: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 133: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 134: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 135: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 136: llmos.v1.GpuMeter
-	(Doing)(0),                 // 137: llmos.v1.Doing
+	(*MergedTask)(nil),         // 131: llmos.v1.MergedTask
+	(*ChargedGpuMeter)(nil),    // 132: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 133: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 134: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 135: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 136: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 137: llmos.v1.GpuMeter
+	(Doing)(0),                 // 138: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -11823,42 +11836,43 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	128, // 99: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
 	130, // 100: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
 	62,  // 101: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
-	63,  // 102: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	102, // 103: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
-	72,  // 104: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	74,  // 105: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	131, // 106: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	78,  // 107: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	77,  // 108: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	132, // 109: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	21,  // 110: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	133, // 111: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	134, // 112: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	22,  // 113: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	35,  // 114: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	23,  // 115: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	83,  // 116: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	103, // 117: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	83,  // 118: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	135, // 119: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	104, // 120: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	89,  // 121: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	114, // 122: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	136, // 123: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	90,  // 124: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	90,  // 125: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	137, // 126: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	70,  // 127: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	93,  // 128: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	94,  // 129: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	92,  // 130: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	96,  // 131: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	24,  // 132: llmos.v1.JobDeletion.fault:type_name -> llmos.v1.Fault
-	133, // [133:133] is the sub-list for method output_type
-	133, // [133:133] is the sub-list for method input_type
-	133, // [133:133] is the sub-list for extension type_name
-	133, // [133:133] is the sub-list for extension extendee
-	0,   // [0:133] is the sub-list for field type_name
+	131, // 102: llmos.v1.Node.merged_tasks:type_name -> llmos.v1.MergedTask
+	63,  // 103: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	102, // 104: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	72,  // 105: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	74,  // 106: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	132, // 107: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	78,  // 108: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	77,  // 109: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	133, // 110: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	21,  // 111: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	134, // 112: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	135, // 113: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	22,  // 114: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	35,  // 115: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	23,  // 116: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	83,  // 117: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	103, // 118: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	83,  // 119: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	136, // 120: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	104, // 121: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	89,  // 122: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	114, // 123: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	137, // 124: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	90,  // 125: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	90,  // 126: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	138, // 127: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	70,  // 128: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	93,  // 129: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	94,  // 130: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	92,  // 131: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	96,  // 132: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	24,  // 133: llmos.v1.JobDeletion.fault:type_name -> llmos.v1.Fault
+	134, // [134:134] is the sub-list for method output_type
+	134, // [134:134] is the sub-list for method input_type
+	134, // [134:134] is the sub-list for extension type_name
+	134, // [134:134] is the sub-list for extension extendee
+	0,   // [0:134] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
