@@ -148,6 +148,7 @@ type resultWait struct {
 	isStopped    atomic.Bool // set by the supervisor
 	blockedSince time.Time
 	merge        chan *pb.OutputMerge // see updateOutputMerges
+	writersEnded chan struct{}        // see releaseSharedParts
 }
 
 // watchTaskPaths periodically reports the file systems on which the live tasks may be blocked.

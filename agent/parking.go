@@ -21,6 +21,7 @@ import (
 func (sup *supervisor) newTaskRunner(t *task) taskRunner {
 	r := sup.runner
 	t.resultWait.merge = make(chan *pb.OutputMerge, 1)
+	t.resultWait.writersEnded = make(chan struct{}, 1)
 	r.wait = &t.resultWait
 	if sup.site.CanParkProcesses(t.assignment) {
 		t.parking = sup.taskAPI.Parking().Register(t.id(), sup.site.RecordDir(t.id()), reconcile.ParkTimeout)

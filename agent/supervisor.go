@@ -148,6 +148,7 @@ func (sup *supervisor) run(ctx context.Context) {
 		sup.sendTimeLimitWarnings()
 		sup.updatePeerHosts(ctx)
 		sup.completeAssignments(ctx)
+		sup.releaseSharedParts()
 		next := sup.reconcileOnce(ctx)
 		if sup.needsReconcile {
 			next = sup.reconcileOnce(ctx)

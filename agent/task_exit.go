@@ -149,6 +149,9 @@ func (e *taskExit) saveOutputs(ctx context.Context) {
 		return
 	}
 	e.post(taskSavingEvent{e.taskID()})
+	if !raised && !e.waitForOtherWriters(ctx) { // the report of a failure must not wait
+		return
+	}
 	parts, ok := e.waitForOutputParts(ctx)
 	if !ok {
 		return
