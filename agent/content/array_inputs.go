@@ -24,8 +24,10 @@ import (
 const (
 	maxConcurrentArrayParts = 16
 	// maxManifestsPerGang limits the manifests that the tasks of a role fetch to divide an input. Above the
-	// limit, each task fetches only the manifests of its own shard.
+	// limit, only the first task fetches more than the manifests of its own shard.
 	maxManifestsPerGang = 1 << 14
+
+	byIndexHint = "to get a directory for each index, set layout: by-index in the input"
 )
 
 // arrayInput is an input with a layout that is being staged.
@@ -58,32 +60,54 @@ func inputBytes(a *pb.Assignment, in *pb.AssignedInput) (n int64) {
 	return max(n, in.GetContent().GetCheckpoint().GetSizeBytes())
 }
 
-// stageArrayInput stages an input with a layout. It returns a warning for the user, or "".
-func (mgr *Manager) stageArrayInput(ctx context.Context, a *pb.Assignment, in *pb.AssignedInput, s inputStaging) (warning string, err error) {
+// stageArrayInput stages an input with a layout.
+func (mgr *Manager) stageArrayInput(ctx context.Context, a *pb.Assignment, in *pb.AssignedInput, s inputStaging) error {
 	output := findArrayOutput(a, in)
 	if output == nil || !filepath.IsLocal(in.GetPath()) {
-		return "", fmt.Errorf("cannot stage input %s at %q: the path is invalid, or the output of some indices has been deleted", in.GetName(), in.GetPath())
+		return fmt.Errorf("cannot stage input %s at %q: the path is invalid, or the output of some indices has been deleted",
+			in.GetName(), in.GetPath())
 	}
 	x := &arrayInput{mgr: mgr, input: in, output: output}
 	x.merger.ByIndex = in.Layout == pb.InputLayout_INPUT_LAYOUT_BY_INDEX
 	files, err := x.selectFiles(ctx)
 	if err != nil {
-		return "", err
+		return err
 	}
 	if err := x.checkConflicts(); err != nil {
-		return "", err
+		return err
 	}
 	if err := x.stage(ctx, files, s); err != nil {
-		return "", err
+		return err
 	}
-	if err := x.checkConflicts(); err != nil { // only the staged files show the conflicts of packed content
-		return "", err
+	return x.checkConflicts() // only the staged files show the conflicts of packed content
+}
+
+// dividesCommonDir reports whether the tasks divide a directory to which several indices contribute.
+func (x *arrayInput) dividesCommonDir() bool {
+	return x.input.GetParts() > 1 && !x.merger.ByIndex && len(x.output.Parts) > 1
+}
+
+// checkPathsAreListed returns an error if packs hide the paths that the tasks must divide.
+func (x *arrayInput) checkPathsAreListed() error {
+	at := slices.IndexFunc(x.merger.Parts, func(p arraymerge.Part) bool { return p.Manifest.IsPacked() })
+	if at < 0 || !x.dividesCommonDir() {
+		return nil
 	}
-	hasPacks := slices.ContainsFunc(files, func(f arraymerge.File) bool { return f.Path == "" })
-	if in.GetParts() > 1 && !x.merger.ByIndex && hasPacks {
-		warning = fmt.Sprintf("input %s has outputs with symbolic links or very many files, so a path that several indices wrote can reach several tasks", output.Artifact)
+	return fmt.Errorf("cannot give each path of input %s to one task, because the output of index %d has symbolic links or very many files; "+
+		byIndexHint, x.output.Artifact, x.merger.Parts[at].Index)
+}
+
+// checkPathsAreDistinct returns an error if a division by file counts could give one path to several tasks.
+func (x *arrayInput) checkPathsAreDistinct(ctx context.Context) error {
+	all := &arrayInput{mgr: x.mgr, input: x.input, output: x.output, parts: x.output.Parts}
+	if err := all.fetchManifests(ctx); err != nil {
+		return err
 	}
-	return warning, nil
+	if name := all.merger.FindRepeatedPath(); name != "" {
+		return fmt.Errorf("cannot give each path of input %s to one task, because several indices wrote %q, "+
+			"and the number of indices times the number of tasks exceeds %d; "+byIndexHint, x.output.Artifact, name, maxManifestsPerGang)
+	}
+	return nil
 }
 
 // checkConflicts returns an error if the task would lack a file of some index.
@@ -92,8 +116,7 @@ func (x *arrayInput) checkConflicts() error {
 	if conflicts == "" {
 		return nil
 	}
-	return fmt.Errorf("in input %s, several indices wrote %s; to get a directory for each index, set layout: by-index in the input",
-		x.output.Artifact, conflicts)
+	return fmt.Errorf("in input %s, several indices wrote %s; "+byIndexHint, x.output.Artifact, conflicts)
 }
 
 // forEachPart calls do for the input of each part, until a call fails.
@@ -118,7 +141,7 @@ func (x *arrayInput) forEachPart(ctx context.Context, do func(ctx context.Contex
 
 func (x *arrayInput) fetchManifests(ctx context.Context) error {
 	x.merger.Parts = make([]arraymerge.Part, len(x.parts))
-	return x.forEachPart(ctx, func(ctx context.Context, i int, in *pb.AssignedInput) error {
+	err := x.forEachPart(ctx, func(ctx context.Context, i int, in *pb.AssignedInput) error {
 		return x.mgr.retryInput(ctx, in, func(d checkpoint.Digest) error {
 			source, release := x.mgr.sources.acquire(in.Content, d)
 			defer release()
@@ -127,6 +150,10 @@ func (x *arrayInput) fetchManifests(ctx context.Context) error {
 			return asFetchError(err)
 		})
 	})
+	if err != nil {
+		return err
+	}
+	return x.checkPathsAreListed()
 }
 
 // selectFiles sets x.parts, and returns the task's files.
@@ -178,8 +205,14 @@ func (x *arrayInput) readSafetensorsIndex(ctx context.Context, files []arraymerg
 	return index, err
 }
 
-// selectFilesByCounts implements selectFiles with only the manifests of the task's own shard.
+// selectFilesByCounts implements selectFiles with only the manifests of the task's own shard. The first task
+// verifies the division for all tasks.
 func (x *arrayInput) selectFilesByCounts(ctx context.Context) ([]arraymerge.File, error) {
+	if x.input.GetPart() == 0 && x.dividesCommonDir() {
+		if err := x.checkPathsAreDistinct(ctx); err != nil {
+			return nil, err
+		}
+	}
 	ranges := shardOfParts(x.output.Parts, int(x.input.GetPart()), int(x.input.GetParts()))
 	for _, r := range ranges {
 		x.parts = append(x.parts, r.part)

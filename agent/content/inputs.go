@@ -68,7 +68,7 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 			defer func() { <-slots }()
 			switch {
 			case isArrayInput(in):
-				warnings[i], errs[i] = mgr.stageArrayInput(ctx, a, in, staging)
+				errs[i] = mgr.stageArrayInput(ctx, a, in, staging)
 			case isWheelsInput(in):
 				warnings[i], errs[i] = mgr.stageWheels(ctx, in, staging)
 			default:

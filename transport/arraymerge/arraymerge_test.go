@@ -105,3 +105,12 @@ func TestMoveKeepsTheNewestFileAndFollowsNoLink(t *testing.T) {
 		t.Errorf("Describe() = %q, want a conflict at the link", got)
 	}
 }
+
+func TestFindRepeatedPathIgnoresCommonDirectories(t *testing.T) {
+	for want, second := range map[string]map[string]string{"": {"a/1": "x"}, "a/0": {"a/0": "x"}, "a": {"a": "x"}} {
+		m, _ := newMerger(t, map[string]string{"a/0": "x"}, second)
+		if got := m.FindRepeatedPath(); got != want {
+			t.Errorf("FindRepeatedPath() = %q with the files %v, want %q", got, second, want)
+		}
+	}
+}

@@ -128,6 +128,22 @@ func (m *Merger) Plan() (files []File) {
 	return files
 }
 
+// FindRepeatedPath returns a path at which one part has a file and another part has any entry, or "". No part
+// may be packed.
+func (m *Merger) FindRepeatedPath() string {
+	isDir := map[string]bool{}
+	for part, p := range m.Parts {
+		for _, e := range p.Manifest.Entries {
+			name := m.pathOf(part, e)
+			if wasDir, isTaken := isDir[name]; isTaken && !(wasDir && e.Dir) {
+				return name
+			}
+			isDir[name] = e.Dir
+		}
+	}
+	return ""
+}
+
 // excludedEntries returns the files of a part that m.Includes rejects.
 func (m *Merger) excludedEntries(part int) map[int]bool {
 	if m.Includes == nil {
