@@ -294,12 +294,6 @@ class SubmitterTest(unittest.TestCase):
             hint = "hint: make the Python environment from which you submit available on the nodes, at the same path"
             self.assertEqual(str(error), f"job f-1_0 failed: {missing} was not found on the job's node\n{hint}")
 
-    def test_log_line_of_an_earlier_sdk(self) -> None:
-        line = "@llmos raised " + base64.b64encode(zlib.compress(pickle.dumps((KeyError("k"), "Traceback")))).decode()
-        lines = (line, "[7] " + line, "@llmos step=1", "[7] raised", "")
-        self.assertEqual([_exception_file.is_exception_line(text) for text in lines], [True, True, False, False, False])
-        self.assertEqual(str(_exception_file.decode_exception_from_log(line, "f-1_0")), "'k'")
-
 
 if __name__ == "__main__":
     unittest.main()

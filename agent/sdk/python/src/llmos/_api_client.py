@@ -208,8 +208,7 @@ _clients_lock = threading.Lock()
 def try_get_client() -> Optional[ApiClient]:
     """Return a client for the current cluster, or `None` if the HTTP API is unavailable.
 
-    After `None`, the caller falls back to the CLI. The CLI also works in tasks and with servers of
-    earlier releases, and prints a detailed error if it cannot reach the cluster either.
+    After `None`, the caller falls back to the CLI. The CLI prints a detailed error if it cannot reach the cluster either.
     """
     try:
         return get_client(0)
@@ -254,11 +253,6 @@ def _get_task_client(path: str, retry_timeout: float) -> ApiClient:
     """Return a client that sends requests through the agent, for a task without credentials."""
     if path not in _clients:
         client = ApiClient(AgentSocket(path))
-        try:
-            client.discover_servers(retry_timeout)
-        except LlmosError as e:
-            if e.code != 3:
-                raise
-            raise LlmosError("this node's agent is an older release that lets tasks submit jobs only with llmos run\nhint: upgrade the agent", 5) from None
+        client.discover_servers(retry_timeout)
         _clients[path] = ([], client)
     return _clients[path][1]

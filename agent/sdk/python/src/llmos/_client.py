@@ -15,7 +15,6 @@ from ._api_client import try_get_client
 from ._callbacks import call_when_done, create_future
 from ._cli import cli_output, flags, run_cli, stream_cli_lines
 from ._error import LlmosError, timeout_error
-from ._exception_file import is_exception_line
 from ._job_result import FINAL_STATES, fetch_exception, fetch_job, fetch_result, wait_for_job
 
 if TYPE_CHECKING:
@@ -75,15 +74,15 @@ class Job:
         - `failed`: For a job array, omit the indices that succeeded.
         """
         completed = self._run_cli_checked(self._logs_arguments(rank, tail, attempt) + ["--failed"] * failed)
-        return _strip_exception_lines(completed.stdout + completed.stderr)
+        return completed.stdout + completed.stderr
 
     def stdout(self) -> str:
         """Return the standard output of the job's latest attempt."""
-        return _strip_exception_lines(self._run_cli_checked(self._logs_arguments(None, 0, 0)).stdout)
+        return self._run_cli_checked(self._logs_arguments(None, 0, 0)).stdout
 
     def stderr(self) -> str:
         """Return the standard error of the job's latest attempt."""
-        return _strip_exception_lines(self._run_cli_checked(self._logs_arguments(None, 0, 0)).stderr)
+        return self._run_cli_checked(self._logs_arguments(None, 0, 0)).stderr
 
     def _run_cli_checked(self, arguments: Sequence[str]) -> "subprocess.CompletedProcess[str]":
         completed = run_cli(arguments)
@@ -101,8 +100,7 @@ class Job:
         try:
             with stream_cli_lines([*self._logs_arguments(rank, tail, attempt), "--follow"]) as lines:
                 for line in lines:
-                    if not is_exception_line(line):
-                        yield line.rstrip("\n")
+                    yield line.rstrip("\n")
         except LlmosError:
             if self.state not in ("failed", "cancelled"):  # otherwise, the CLI exited with the job's exit code
                 raise
@@ -239,10 +237,6 @@ class Job:
             time.sleep(interval)
             interval = min(2 * interval, _MAX_CANCEL_POLL_S)
         return state == "cancelled"
-
-
-def _strip_exception_lines(log: str) -> str:
-    return "".join(line for line in log.splitlines(keepends=True) if not is_exception_line(line))
 
 
 def _parse_state(state: str) -> str:

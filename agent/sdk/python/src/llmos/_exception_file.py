@@ -6,10 +6,8 @@ value. The agent stores that file even though the task fails.
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import pickle
-import zlib
 from typing import Optional
 
 from ._error import LlmosError
@@ -20,7 +18,6 @@ MAX_FILE_BYTES = 64 << 20
 _MAGIC = b"llmos exception\n"  # prefix that distinguishes an exception from a return value
 _MAX_TRACEBACK_CHARS = 1 << 20
 _MAX_SUMMARY_CHARS = 1000
-_LOG_PREFIX = "@llmos raised "  # earlier SDKs print the exception as a log line
 
 
 def encode_exception(error: BaseException, traceback: str, attempt: int) -> bytes:
@@ -73,20 +70,3 @@ def _attach_traceback(error: BaseException, traceback: str) -> BaseException:
         seen.add(id(last))
     last.__cause__ = RemoteTraceback(traceback)
     return error
-
-
-def is_exception_line(line: str) -> bool:
-    """Return whether a log line, with or without an array index, holds an exception from an earlier SDK."""
-    return line.startswith(_LOG_PREFIX) or (line.startswith("[") and line.partition("] ")[2].startswith(_LOG_PREFIX))
-
-
-def decode_exception_from_log(log: str, job: str) -> Optional[BaseException]:
-    """Return the exception that the worker of an earlier SDK printed, or `None`."""
-    for line in reversed(log.splitlines()):
-        if line.startswith(_LOG_PREFIX):
-            try:
-                error, traceback = pickle.loads(zlib.decompress(base64.b64decode(line[len(_LOG_PREFIX) :])))
-            except Exception as e:  # a pickle can raise any exception
-                return _unpickling_error(job, e)
-            return _attach_traceback(error, traceback)
-    return None

@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import sys
 import tempfile
 import uuid
@@ -17,7 +18,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequ
 
 from ._api_client import ApiClient, get_client
 from ._call_file import CALL_FILE, CALL_INPUT_DIR, INLINE_CALL_VARIABLE, VALUE_FILE, WORKER_ARGUMENTS, Call, function_name, write_call_file
-from ._cli import cli_output
+from ._cli import cli_output, find_binary
 from ._client import Job
 from ._error import LlmosError
 from ._project import project_fields
@@ -186,13 +187,10 @@ def _submit_calls(function: Callable[..., Any], calls: Iterable[Call], options: 
 
 
 def _default_queue(client: ApiClient) -> str:
-    """Return the queue of a job that names none. An older CLI lacks the command, and always uses `default`."""
-    if client.uses_agent:
+    """Return the queue of a job that names none. Without the CLI, the queue is `default`."""
+    if client.uses_agent or shutil.which(find_binary()) is None:
         return "default"
-    try:
-        return cli_output(["context", "queue"]).strip()
-    except LlmosError:
-        return "default"
+    return cli_output(["context", "queue"]).strip()
 
 
 def _build_job_file(options: Dict[str, Any], queue: str, count: int) -> Dict[str, Any]:

@@ -12,7 +12,7 @@ from urllib.parse import quote
 from ._api_client import ApiClient, get_client
 from ._call_file import VALUE_FILE, WORKER_ARGUMENTS
 from ._error import LlmosError, timeout_error
-from ._exception_file import MAX_FILE_BYTES, decode_exception, decode_exception_from_log
+from ._exception_file import MAX_FILE_BYTES, decode_exception
 
 FINAL_STATES = ("succeeded", "failed", "cancelled")
 
@@ -124,8 +124,6 @@ def _failure_exception(client: ApiClient, job: Dict[str, Any]) -> BaseException:
         log = client.request("GET", f"/jobs/{quote(name, safe='')}/logs?tail_lines={_LOG_TAIL_LINES}").decode(errors="replace")
     except LlmosError:
         log = ""  # the log is unavailable, for example because the node was lost
-    if (error := decode_exception_from_log(log, name)) is not None:
-        return error
     missing = _MISSING_PYTHON_ERROR.search(f"{reason}\n{log}")
     if missing:
         missing_part = missing["program"] or f"the Python package llmos in {missing['python']}"

@@ -9,8 +9,7 @@ import sys
 from typing import Any, Dict, Set, Tuple
 
 from ._call_file import WORKER_ARGUMENTS
-from ._cli import cli_output, find_binary, run_cli
-from ._error import LlmosError
+from ._cli import cli_output, find_binary
 
 # Caches the working directories that the nodes are known to share. Each key consists of the
 # directory, the queue, and whether the job requests GPUs.
@@ -29,12 +28,7 @@ def project_fields(queue: str, gpus: bool, *, in_task: bool) -> Dict[str, Any]:
         return {}
     if shutil.which(find_binary()) is None:
         return {}  # without the CLI, the SDK can still submit a small function over HTTP
-    try:
-        spec = json.loads(cli_output(["prepare-project", "--queue", queue, "--gpus", str(int(gpus))], print_warnings=True))
-    except LlmosError:
-        if "--gpus" in run_cli(["prepare-project", "--help"]).stdout.partition("Flags:")[2]:
-            raise
-        spec = {"roles": [{"workdir": key[0]}]}  # a CLI from an earlier release lacks the --gpus flag
+    spec = json.loads(cli_output(["prepare-project", "--queue", queue, "--gpus", str(int(gpus))], print_warnings=True))
     role = spec["roles"][0]
     if role["workdir"]:
         _shared_workdirs.add(key)

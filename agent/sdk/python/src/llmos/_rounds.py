@@ -259,6 +259,4 @@ def _to_exception(response: http.client.HTTPResponse) -> Exception:
         return PartUnavailable(error["message"])
     if error["kind"] == "ERROR_KIND_CONFLICT":
         return Conflict(message, 6)
-    if "the task API has no endpoint" in message:
-        message = "this node's agent does not support training across sites; upgrade the agent"
     return LlmosError(message, _CODE_BY_STATUS.get(response.status, 7))
