@@ -98,22 +98,12 @@ export async function getText(path: string): Promise<string> {
   return receive(answer.text());
 }
 
-let parts = true; // the servers give parts of answers; those of an older release do not
-
 /** A path that asks for some fields of its answer alone; the types say which exist. */
 export const only = (path: string, ...fields: string[]): string => `${path}${path.includes('?') ? '&' : '?'}fields=${fields.join(',')}`;
 
 /** An answer with its size, or null where it is still the one with this tag: then nothing of it is read. */
 export async function newer<T>(path: string, tag: string, gone: AbortSignal): Promise<{ data: T; tag: string; size: number } | null> {
-  let answer: Response;
-  const masked = parts;
-  try {
-    answer = await ask('GET', '/api/v1' + (masked ? path : path.replace(/[?&]fields=[^&]*$/, '')), { signal: gone });
-  } catch (err) {
-    if (!masked || !(err instanceof Refused) || err.fault.field !== 'fields') throw err; // an older server lacks the parameter or a field
-    parts = false;
-    return newer(path, tag, gone);
-  }
+  const answer = await ask('GET', '/api/v1' + path, { signal: gone });
   const now = answer.headers.get('ETag') ?? '';
   if (now && now === tag) {
     if (answer.body) await receive(answer.body.cancel(), gone);

@@ -2,7 +2,7 @@
 import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
-import { type Refused, path } from './api';
+import { path } from './api';
 import { ChartSelection, chartedMetrics } from './chart_selection';
 import { ChildJobs } from './child_jobs';
 import { count, plain, value, whole } from './format';
@@ -19,9 +19,6 @@ import type { Job } from './types';
 
 const goals = new Map([['min', 'METRIC_GOAL_MIN'], ['max', 'METRIC_GOAL_MAX']]);
 
-/** Reports whether the servers are too old for ListRuns. llmos console can be newer than the servers. */
-const isUnsupported = (error: Refused | null): boolean => !!error && (error.status === 501 || error.message.startsWith('there is no GET'));
-
 /** Returns the ranked runs. The previous ranking stays while the ranking by another metric loads. */
 function useRuns(ids: string[]): Live<RunList> {
   const query = new URLSearchParams({ job_ids: ids.join() });
@@ -31,7 +28,7 @@ function useRuns(ids: string[]): Live<RunList> {
   const last = useRef<Live<RunList>>({ data: null, error: null });
   const concerns = (c: News): boolean => c.jobs || c.job_ids.some((changed) => ids.some((id) => changed.startsWith(id)))
     || (slowly(c) && !!last.current.data?.runs.some((run) => !Number(run.finished_ms)));
-  const live = useLive<RunList>(isUnsupported(last.current.error) ? null : `/runs?${query}`, concerns);
+  const live = useLive<RunList>(`/runs?${query}`, concerns);
   if (live.data || live.error) last.current = live;
   return last.current;
 }
@@ -114,14 +111,13 @@ function Runs({ list }: { list: RunList }): JSX.Element {
 /** Compares the jobs of an array. It only lists them if they have neither metrics nor parameters. */
 export function ArrayRuns({ array }: { array: Job }): JSX.Element {
   const { data, error } = useRuns([array.id]);
-  if (error) return <>{!isUnsupported(error) && <Failure fault={error.fault} />}<ChildJobs parent={array} /></>;
+  if (error) return <><Failure fault={error.fault} /><ChildJobs parent={array} /></>;
   if (!data) return <Missing error={null} what="the runs" />;
   return data.metric || data.parameter_names.length > 0 ? <Runs list={data} /> : <ChildJobs parent={array} />;
 }
 
 function SelectedJobs({ ids }: { ids: string[] }): JSX.Element {
   const { data, error } = useRuns(ids);
-  if (isUnsupported(error)) return <p class="note warn">The servers are too old to compare runs. Ask an administrator to upgrade the cluster.</p>;
   return data && !error ? <Runs list={data} /> : <Missing error={error} what="the runs" />;
 }
 

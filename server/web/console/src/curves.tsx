@@ -43,8 +43,6 @@ function useSeen(view: JobView): Curve[] {
   return [...kept.current.values()].filter((c) => c.at.length > 1).map((c) => ({ ...c }));
 }
 
-let noSeries = false; // the servers know none; asked once
-
 interface Kept { rank: string; answer: SeriesAnswer | null; why: string }
 
 /** The series that the cluster keeps of a job, or of one of its ranks; null: it keeps none, or has not answered. */
@@ -55,14 +53,12 @@ function useKept(view: JobView, rank: string): Kept | null {
   const points = Math.max(pointsLeast, Math.min(pointsMost, Math.floor(pointsOfAll / ranks)));
   const stamp = view.job.finished_ms === '0' ? Math.floor(Number(front(view.progress)?.time_ms ?? 0) / Math.max(lookEvery, 1000 * ranks)) : view.job.finished_ms;
   useEffect(() => {
-    if (noSeries) return;
     const gone = new AbortController();
     call<SeriesAnswer>('GET', `/jobs/${path(id)}/series?points=${points}${rank && `&rank=${path(rank)}`}`, { signal: gone.signal })
       .then((answer) => setKept({ rank, answer, why: '' }))
       .catch((err: unknown) => {
         if (!(err instanceof Refused) || err.passing) return;
-        if (err.fault.message.startsWith('there is no GET')) noSeries = true;
-        else setKept((old) => (old?.rank === rank && old.answer?.series.length ? old : { rank, answer: null, why: err.message }));
+        setKept((old) => (old?.rank === rank && old.answer?.series.length ? old : { rank, answer: null, why: err.message }));
       });
     return () => gone.abort();
   }, [id, stamp, rank]);

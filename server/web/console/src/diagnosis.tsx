@@ -2,7 +2,7 @@
 import type { JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 
-import { Refused, call, path } from './api';
+import { call, path } from './api';
 import { count, printed } from './format';
 import { slowly, useLive } from './live';
 import { LastWords } from './logs';
@@ -31,9 +31,7 @@ function useLoggedExplanation(id: string, version: string): LoggedExplanation {
   const [result, setResult] = useState<{ explanation: Explanation | null } | null>(null);
   useEffect(() => {
     const abort = new AbortController();
-    const explain = (query: string): Promise<Explanation> => call('GET', `/jobs/${path(id)}:explain${query}`, { signal: abort.signal });
-    explain('?logs=true')
-      .catch((err: unknown) => (err instanceof Refused && err.fault.field === 'logs' ? explain('') : null)) // an older server
+    call<Explanation>('GET', `/jobs/${path(id)}:explain?logs=true`, { signal: abort.signal })
       .catch(() => null)
       .then((explanation) => abort.signal.aborted || setResult({ explanation }));
     return () => abort.abort();

@@ -1,7 +1,6 @@
 // Converts the server's problems and metric summaries to the words that the pages show.
 import { value, word } from './format';
 import type { Metric, MetricSummary, Problem } from './run_types';
-import type { JobView } from './types';
 
 export const isDiverged = (problem: Problem | null | undefined): boolean => problem?.kind === 'PROBLEM_KIND_DIVERGED';
 
@@ -9,12 +8,6 @@ export const isDiverged = (problem: Problem | null | undefined): boolean => prob
 export function stateWithProblem(jobState: string, problem: Problem | null | undefined): string {
   const state = word(jobState, 'JOB_STATE_');
   return problem && (state === 'running' || state === 'succeeded') ? word(problem.kind, 'PROBLEM_KIND_') : state;
-}
-
-/** Is like stateWithProblem, and also covers an older server, which reports stalls but no problem. */
-export function shownState(view: JobView): string {
-  const state = stateWithProblem(view.job.state, view.problem);
-  return state === 'running' && view.stalls?.length > 0 ? 'stalled' : state;
 }
 
 export const findMetric = (summary: MetricSummary | null | undefined, name: string): Metric | undefined => summary?.metrics.find((m) => m.name === name);

@@ -8,7 +8,7 @@ import { ChildJobs } from './child_jobs';
 import { ArrayRuns } from './comparison';
 import { Failures, ProblemText } from './diagnosis';
 import { ago, bytes, count, now, span, whole, word } from './format';
-import { isDiverged, shownState } from './health';
+import { isDiverged, stateWithProblem } from './health';
 import { JobSource, gitLabels } from './job_source';
 import { labelLink } from './label_filter';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
@@ -65,7 +65,7 @@ function Standing({ view }: { view: JobView }): JSX.Element | null {
   if (state === 'pending') return <Why view={view} />;
   if (state === 'failed') return null; // see Failures
   if (isService(job.spec)) return null;
-  const troubled = shownState(view) !== state;
+  const troubled = stateWithProblem(view.job.state, view.problem) !== state;
   const said = front(view.progress);
   const done = part(said);
   const begun = Number(view.attempt?.running_ms) || Number(job.started_ms);
@@ -153,7 +153,7 @@ export function JobPage({ id }: { id: string }): JSX.Element {
   if (!view) return <main><h1><Text of={id} /></h1><Missing error={error} what="the job" /></main>;
   const names = new Map(nodes.map((n) => [n.node.id, n.node.name]));
   const service = isService(view.job.spec);
-  const state = service ? standing(view) : shownState(view);
+  const state = service ? standing(view) : stateWithProblem(view.job.state, view.problem);
   const failures = stateOf(view.job) === 'failed' || (!!view.job.spec.array && view.job.copies_failed > 0);
   return <main class={isDiverged(view.problem) ? 'diverged' : ''}>
     <p class="crumbs">{service ? <a href="/services">Services</a> : <a href="/">Jobs</a>}</p>

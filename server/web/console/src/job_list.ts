@@ -2,7 +2,7 @@
 //
 // ListJobs orders jobs only by submission. The list therefore reads one group of states after
 // another, until the page is full. A cursor consists of a group and a job ID.
-import { Refused, newer, only } from './api';
+import { newer, only } from './api';
 import { anyJob, type Live, useLive } from './live';
 import { isReplica, rowFields } from './model';
 import type { JobView, Jobs } from './types';
@@ -16,21 +16,6 @@ export interface JobListPage {
   /** The cursor of the next page, or "" on the last page. */
   next: string;
 }
-
-const omitParameters = ['omit_helpers', 'omit_nested'];
-let serverCanOmit = true;
-
-/** Like `newer`, but drops the omit parameters if the server is too old for them. */
-export const readJobs: typeof newer<Jobs> = async (path, tag, gone) => {
-  const canOmit = serverCanOmit;
-  try {
-    return await newer<Jobs>(canOmit ? path : path.replaceAll(/&omit_\w+=true/g, ''), tag, gone);
-  } catch (err) {
-    if (!canOmit || !(err instanceof Refused) || !omitParameters.includes(err.fault.field)) throw err;
-    serverCanOmit = false;
-    return readJobs(path, tag, gone);
-  }
-};
 
 function parseCursor(cursor: string): { group: number; before: string } {
   const match = /^([0-2]):(.*)$/.exec(cursor);
@@ -58,7 +43,7 @@ export function useJobList(filters: URLSearchParams, states: string[] | undefine
       const wanted = stateGroups[group]?.filter((state) => !states || states.includes(state)) ?? [];
       if (wanted.length === 0) continue;
       const limit = pageSize + 1 - rows.size; // the extra job shows that another page exists
-      const response = await readJobs(groupPath(filters, wanted, limit, group === start.group ? start.before : ''), '', gone);
+      const response = await newer<Jobs>(groupPath(filters, wanted, limit, group === start.group ? start.before : ''), '', gone);
       if (!response) continue;
       for (const view of response.data.jobs.filter((v) => !isReplica(v.job)).toReversed()) {
         rows.delete(view.job.id);

@@ -4,8 +4,8 @@ import { useRef } from 'preact/hooks';
 
 import { only, path } from './api';
 import { capitalize, count, whole } from './format';
-import { shownState } from './health';
-import { readJobs, useJobList } from './job_list';
+import { stateWithProblem } from './health';
+import { useJobList } from './job_list';
 import { CompareButton, SelectJob } from './job_selection';
 import { ActiveLabels, LabelInput } from './label_filter';
 import { anyJob, slowly, status, useLive } from './live';
@@ -42,7 +42,7 @@ const countedMost = 1000;
 function StateCount({ state }: { state: string }): JSX.Element | null {
   const q = filters({ state, limit: String(countedMost) });
   const partial = useRef(false);
-  const { data } = useLive<Jobs>(only(`/jobs?${q}`, 'more', 'jobs.job.state', 'jobs.job.parent', 'jobs.job.spec.service'), (c) => (partial.current ? slowly(c) : anyJob(c)), readJobs);
+  const { data } = useLive<Jobs>(only(`/jobs?${q}`, 'more', 'jobs.job.state', 'jobs.job.parent', 'jobs.job.spec.service'), (c) => (partial.current ? slowly(c) : anyJob(c)));
   partial.current = !!data?.more;
   if (!data) return null;
   return <a href={choose({ state, before: '' })}>
@@ -67,7 +67,7 @@ function Room(): JSX.Element | null {
 export function JobRow({ view, selectable }: { view: JobView; selectable: boolean }): JSX.Element {
   const { job } = view;
   const state = stateOf(job);
-  const shown = shownState(view);
+  const shown = stateWithProblem(view.job.state, view.problem);
   const done = ended(job) || isService(job.spec) ? -1 : part(front(view.progress));
   const at = when(view);
   return <tr class={tone(shown)}>

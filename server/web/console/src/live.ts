@@ -1,7 +1,7 @@
 // Answers that stay true: a page asks once, and asks again when the cluster says that something of it has changed.
 //
 // A browser opens six connections to a server, over all its tabs. So one tab alone holds the stream of changes, which
-// tells the others, and hidden tabs ask for nothing. Where a server has no such stream the visible tabs ask every 2 s.
+// tells the others, and hidden tabs ask for nothing. While the stream is unavailable, the visible tabs ask every 2 s.
 import { effect, signal } from '@preact/signals';
 import { useEffect, useRef, useState } from 'preact/hooks';
 
@@ -69,7 +69,7 @@ async function stream(channel: BroadcastChannel, end: Promise<void>): Promise<vo
     source.onerror = () => {
       streaming = false; // until it is open again
       channel.postMessage('cut');
-      if (source.readyState === EventSource.CLOSED) window.setTimeout(done, given ? cutFor : refusedFor); // it was refused, or there is none
+      if (source.readyState === EventSource.CLOSED) window.setTimeout(done, given ? cutFor : refusedFor); // the server rejected the stream
     };
   });
   await Promise.race([broken, end]);

@@ -41,11 +41,11 @@ function wish(text: string, file: string): { body: string; type: string; file: s
   return text.trimStart().startsWith('{') ? { body: `{"spec":${text}}`, type: 'application/json', file } : { body: text, type: 'application/yaml', file };
 }
 
-/** Returns a job as a job file. The text is JSON if a job file cannot express the job, or if the server is too old. */
+/** Returns a job as a job file. The text is JSON if a job file cannot express the job. */
 async function load(id: string): Promise<{ text: string; file: string }> {
   const { spec } = (await call<JobView>('GET', `/jobs/${path(id)}`)).job;
   const text = await getText(`/jobs/${path(id)}/file`).catch((err: unknown) => {
-    if (err instanceof Refused && [404, 409].includes(err.status)) return JSON.stringify(bare(spec), null, 2) + '\n';
+    if (err instanceof Refused && err.status === 409) return JSON.stringify(bare(spec), null, 2) + '\n';
     throw err;
   });
   return { text, file: `${spec.name || spec.generate_name}.yaml` };

@@ -1,4 +1,4 @@
-// The API's messages for metrics, problems and runs. A server of the previous release sends none of them.
+// The API's messages for metrics, problems and runs.
 
 export interface Problem { kind: string; text: string; step: string; rank: number }
 

@@ -87,7 +87,7 @@ export function SignInPage(): JSX.Element {
   const [failure, setFailure] = useState<Fault | null>(null);
   const fail = (err: unknown): void => { setFailure(faultOf(err)); setStep({ name: 'ready' }); };
 
-  // llmos console and servers of earlier releases respond with an error.
+  // llmos console responds with an error.
   useEffect(() => { callSSO<{ enabled: boolean }>('').then((sso) => setHasSSO(sso.enabled), () => setHasSSO(false)); }, []);
   useEffect(() => { document.title = 'Sign in – llmos'; }, []);
   useEffect(() => {

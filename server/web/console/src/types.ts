@@ -1,5 +1,5 @@
 // What the pages read of the API's answers. Names are those of the .proto files, numbers of 64 bits are text, and a
-// field that an older server does not know may be missing.
+// field that a server of the previous release does not know may be missing.
 import type { FailureGroup, MetricSummary, Problem } from './run_types';
 
 export interface Fault { kind: string; message: string; hint: string; field: string; line: number }
@@ -125,7 +125,7 @@ export interface QueueView {
 export interface ModelUsage { allocated_milli_ms: string; measured_milli_ms: string; used_milli_ms: string }
 
 export interface UsageDay {
-  queue: string; user: string; day: string; gpu_milli_ms: string; jobs: string; cpu_milli_ms?: string; gpu_models?: ModelUsage[];
+  queue: string; user: string; day: string; gpu_milli_ms: string; jobs: string; cpu_milli_ms?: string; gpu_models: ModelUsage[];
   waits?: string; wait_ms?: string; requests?: string; prompt_tokens?: string; completion_tokens?: string;
 }
 

@@ -1,6 +1,6 @@
 // Sums daily usage records. The sums must match those of server/usagereport.
 import { span, whole } from './format';
-import type { ModelUsage, UsageDay } from './types';
+import type { UsageDay } from './types';
 
 const milliMSPerHour = 3.6e9;
 
@@ -16,14 +16,8 @@ export const queueOf = (record: UsageDay): string => record.queue || 'default';
 /** Reports whether a record belongs to a queue or one of its descendants. An empty queue matches all records. */
 export const isInQueue = (record: UsageDay, queue: string): boolean => !queue || `${queueOf(record)}/`.startsWith(`${queue}/`);
 
-/** Returns the GPU time of a record by model. An older server reports no models. */
-function modelsOf(record: UsageDay): ModelUsage[] {
-  if (record.gpu_models?.length) return record.gpu_models;
-  return [{ allocated_milli_ms: record.gpu_milli_ms, measured_milli_ms: '0', used_milli_ms: '0' }];
-}
-
 function add(sum: UsageSum, record: UsageDay): UsageSum {
-  for (const model of modelsOf(record)) {
+  for (const model of record.gpu_models) {
     sum.allocated += Number(model.allocated_milli_ms) / milliMSPerHour;
     sum.measured += Number(model.measured_milli_ms) / milliMSPerHour;
     sum.used += Number(model.used_milli_ms) / milliMSPerHour;

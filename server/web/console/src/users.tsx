@@ -29,8 +29,7 @@ async function fetchQueuedNames(): Promise<void> {
       callerID.value = response.caller;
       names.value = new Map([...names.value, ...Object.entries(response.names)]);
     } catch (err) {
-      // After a temporary error, a later render requests the IDs again. After any other error, such
-      // as from an older server, the page shows the IDs.
+      // After a temporary error, a later render requests the IDs again. After any other error, the page shows the IDs.
       if (err instanceof Refused && err.passing) window.setTimeout(() => ids.forEach((id) => requested.delete(id)), retryAfterMS);
     }
   }

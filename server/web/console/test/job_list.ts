@@ -11,8 +11,7 @@ const oddLabel = 'note=<b>a, b=c</b> & "d"';
 const home = new URL('/', env('LINK')).href;
 const browser = await launch();
 const { page } = await enter(browser, env('LINK'));
-let expectsRejections = false;
-listen(page, () => expectsRejections);
+listen(page);
 
 /** Submits jobs that stay pending, because they need all GPUs. It returns their IDs. */
 async function submitPending(name: string, count: number, labelsOf: (i: number) => object = () => ({})): Promise<string[]> {
@@ -107,13 +106,6 @@ check(await labelInput.evaluate((input: HTMLInputElement) => input.validity.patt
 await page.goto(`${home}jobs/${pending[1]}`);
 await page.getByRole('link', { name: 'vision', exact: true }).click();
 await page.getByRole('link', { name: '179 pending' }).waitFor();
-
-// A server of the previous release cannot omit jobs.
-expectsRejections = true;
-const error = { kind: '', message: 'there is no parameter "omit_helpers"', hint: '', field: 'omit_helpers', line: 0 };
-await page.route((url) => url.searchParams.has('omit_helpers'), (route) => route.fulfill({ status: 400, json: { error } }));
-await page.goto(home);
-await page.getByRole('link', { name: probes[149] ?? '', exact: true }).waitFor();
 
 await stop([...pending, ...probes.slice(0, 150)]); // llmos dev would stop them one at a time
 await browser.close();

@@ -28,8 +28,8 @@ export async function checkDivergedJob(page: Page, home: string, id: string): Pr
   await portray(page, 'job-diverged');
 }
 
-/** Submits a failing job from a git repository that the node shares. It returns the job's ID. */
-export async function checkFailedJob(page: Page, home: string): Promise<string> {
+/** Submits a failing job from a git repository that the node shares. */
+export async function checkFailedJob(page: Page, home: string): Promise<void> {
   const commit = await shell(`git init -q; echo 'echo "ValueError: <b>bad</b> input" >&2; exit 2' > train.sh; git add train.sh
     git -c user.name=test -c user.email=test@example.com commit -qm test; git rev-parse HEAD`);
   const id = (JSON.parse(await shell('llmos run -o json --name fails --retries 0 --cpu 0.05 -- sh train.sh "two words"')) as { job_id: string }).job_id;
@@ -46,7 +46,6 @@ export async function checkFailedJob(page: Page, home: string): Promise<string> 
   await portray(page, 'job-source', ['light']);
   const rerunID = (JSON.parse(await shell(`llmos run -o json --again ${id}`)) as { job_id: string }).job_id;
   checkEqual('the labels of a rerun in a shared directory', (await ask<JobView>(page, `/api/v1/jobs/${rerunID}`)).job.spec.labels, {});
-  return id;
 }
 
 /** Makes each canvas list the labels of its vertical axis, which are right-aligned, in data-labels. */

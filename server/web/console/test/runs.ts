@@ -2,12 +2,11 @@
 import { enter, env, judge, launch, listen } from './browser';
 import { checkComparisonControls, checkSelectedJobs, checkSweepPage } from './comparison_checks';
 import { checkAxes, checkDivergedJob, checkFailedJob } from './job_page_checks';
-import { checkOlderServer } from './older_server_checks';
 import { divergingSpec, gpuArraySpec, gpuServiceSpec, submit, sweepSpec } from './run_fixtures';
 
 const home = new URL('/', env('LINK')).href;
 const browser = await launch();
-const { context, page } = await enter(browser, env('LINK'));
+const { page } = await enter(browser, env('LINK'));
 listen(page, (url) => url.includes('nobody'));
 
 const diverging = await submit(page, divergingSpec);
@@ -23,12 +22,10 @@ await page.locator('tr', { hasText: sweep }).getByText('12 of 12 array jobs fini
 
 await checkSweepPage(page, home, sweep);
 await checkComparisonControls(page, sweep);
-const failed = await checkFailedJob(page, home);
+await checkFailedJob(page, home);
 await checkDivergedJob(page, home, diverging);
 await checkSelectedJobs(page, home, sweep, diverging);
 await checkAxes(page, home, diverging);
-await page.close();
-await checkOlderServer(await context.newPage(), home, sweep, failed);
 
 await browser.close();
 judge();
