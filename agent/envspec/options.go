@@ -42,9 +42,6 @@ type GitVersion struct {
 	Describe string `json:"describe,omitempty"` // the output of git describe
 }
 
-// NeedsCurrentAgent reports whether an agent that ignores the options would build a wrong environment.
-func (o Options) NeedsCurrentAgent() bool { return len(o.Selection) > 0 || o.Subdir != "" }
-
 // Extras returns the names of the selected extras.
 func (o Options) Extras() (extras []string) {
 	for _, flag := range o.Selection {

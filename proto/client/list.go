@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
-	"llmos/proto/joblabels"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -19,9 +18,6 @@ type ListJobsFunc func(context.Context, *pb.ListJobsRequest, ...grpc.CallOption)
 // JobPages iterates over the pages of the jobs that match req. An error ends the iteration. req is
 // not modified, and req.Limit is the size of a page. With req.Newest, the newest page comes first.
 // The jobs within a page are always in submission order.
-//
-// JobPages also applies req.Label, because older servers ignore that field. A page can therefore be
-// empty although more pages follow.
 func JobPages(ctx context.Context, list ListJobsFunc, req *pb.ListJobsRequest) iter.Seq2[*pb.ListJobsResponse, error] {
 	return func(yield func(*pb.ListJobsResponse, error) bool) {
 		next := &pb.ListJobsRequest{}
@@ -37,9 +33,6 @@ func JobPages(ctx context.Context, list ListJobsFunc, req *pb.ListJobsRequest) i
 				yield(nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the server reported more jobs, but did not return the next page"))
 				return
 			}
-			page.Jobs = slices.DeleteFunc(page.Jobs, func(v *pb.JobView) bool {
-				return !joblabels.Match(v.GetJob(), next.Label)
-			})
 			if !yield(page, nil) || !more {
 				return
 			}

@@ -13,35 +13,35 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// listIgnoringLabels returns the jobs 1 to 6, one on each page. The odd jobs have the label odd=1.
-func listIgnoringLabels(_ context.Context, req *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
+// listSixJobs returns the jobs 1 to 6, one on each page.
+func listSixJobs(_ context.Context, req *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
 	after, _ := strconv.Atoi(req.After)
 	n, last := after+1, 6
 	if req.Newest {
 		before, _ := strconv.Atoi(req.Before)
 		n, last = before-1, 1
 	}
-	job := &pb.Job{Id: strconv.Itoa(n), Spec: &pb.JobSpec{Labels: map[string]string{"odd": strconv.Itoa(n % 2)}}}
+	job := &pb.Job{Id: strconv.Itoa(n)}
 	return &pb.ListJobsResponse{Jobs: []*pb.JobView{{Job: job}}, More: n != last}, nil
 }
 
-func TestAllJobsFiltersLabelsForOlderServer(t *testing.T) {
+func TestAllJobsJoinsPagesInSubmissionOrder(t *testing.T) {
 	for _, newest := range []bool{false, true} {
-		req := &pb.ListJobsRequest{Label: []string{"odd=1"}, Newest: newest, Before: "7"}
-		jobs, err := AllJobs(t.Context(), listIgnoringLabels, req)
+		req := &pb.ListJobsRequest{Newest: newest, Before: "7"}
+		jobs, err := AllJobs(t.Context(), listSixJobs, req)
 		got := ""
 		for _, v := range jobs {
 			got += v.Job.Id
 		}
-		if err != nil || got != "135" {
-			t.Errorf("AllJobs(%v) = %s, %v; want 135", req, got, err)
+		if err != nil || got != "123456" {
+			t.Errorf("AllJobs(%v) = %s, %v; want 123456", req, got, err)
 		}
 	}
 }
 
 func TestAllJobsFailsIfServerIgnoresCursor(t *testing.T) {
 	list := func(ctx context.Context, _ *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
-		return listIgnoringLabels(ctx, &pb.ListJobsRequest{})
+		return listSixJobs(ctx, &pb.ListJobsRequest{})
 	}
 	if _, err := AllJobs(t.Context(), list, nil); err == nil {
 		t.Error("AllJobs() succeeded, want an error")
@@ -74,7 +74,7 @@ func (n *noBatches) StopJob(_ context.Context, req *pb.StopJobRequest, _ ...grpc
 func TestStopEachAfterFailedBatch(t *testing.T) {
 	jobs := []string{"a", "missing", "b"}
 	for kind, want := range map[pb.ErrorKind][]string{
-		pb.ErrorKind_ERROR_KIND_OUTDATED:    {"a", "b"},
+		pb.ErrorKind_ERROR_KIND_NOT_FOUND:   {"a", "b"},
 		pb.ErrorKind_ERROR_KIND_UNAVAILABLE: nil,
 	} {
 		server := &noBatches{kind: kind}

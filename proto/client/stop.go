@@ -20,7 +20,7 @@ type StopResult struct {
 // StopEach stops the jobs with the given IDs or names in order, and yields each job's index and
 // result. timeout limits each request.
 //
-// StopEach sends the jobs in batches. If the server rejects a batch or does not support batches,
+// StopEach sends the jobs in batches. If the server rejects a batch,
 // StopEach sends the jobs of that batch one at a time. Each job thus gets the error that StopJob
 // returns, and a caller that ends the iteration at a rejected job leaves the later jobs running.
 // If the cluster is unavailable, all remaining jobs get that error without further requests.

@@ -43,7 +43,7 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 	if err != nil || !req.StopFirst {
 		return resp, err
 	}
-	return resp, serviceupdate.AcceptDowntime(ctx, handlerClient{s}, resp, nil)
+	return resp, serviceupdate.AcceptDowntime(ctx, handlerClient{s}, resp)
 }
 
 // commitJob stores a job or a service's next revision. It stops no replicas.

@@ -48,7 +48,7 @@ func (s *clusterService) RollbackService(ctx context.Context, req *pb.RollbackSe
 	if err != nil || !req.StopFirst {
 		return resp, err
 	}
-	return resp, serviceupdate.AcceptDowntime(ctx, cluster, resp, downtime)
+	return resp, serviceupdate.AcceptDowntime(ctx, cluster, resp)
 }
 
 // downtimeError returns the error for a rollback whose downtime the caller has not accepted.

@@ -21,21 +21,10 @@ import (
 // MaxImportAttempts limits the nodes that an import tries.
 const MaxImportAttempts = 3
 
-// DescribeOmittedFiles returns a notice about the files of a hub repository that a node omits, or about
-// a node that may select the wrong files. It returns "" if neither applies.
-func DescribeOmittedFiles(url string, reported *pb.FetchProgress) string {
-	repo, err := importsource.ParseRepo(url)
+// DescribeOmittedFiles returns a notice about the files of a hub repository that a node omits, or "" if it omits none.
+func DescribeOmittedFiles(reported *pb.FetchProgress) string {
 	selection := reported.GetHubSelection()
-	switch {
-	case err != nil:
-		return ""
-	case selection == nil && repo.Subpath != "":
-		return fmt.Sprintf("warning: the importing node runs an older llmos release, which reads %s/%s as a revision and selects no path; upgrade the agents, and run the command again", repo.Revision, repo.Subpath)
-	case repo.Dataset:
-		return ""
-	case selection == nil:
-		return fmt.Sprintf("warning: %s may lack weight files, because the importing node runs an older llmos release that also omits files that are not duplicates; upgrade the agents, and run the command again", url)
-	case selection.OmittedFiles == 0:
+	if selection.GetOmittedFiles() == 0 {
 		return ""
 	}
 	return fmt.Sprintf("omitted %s with duplicate weights (%s): %s; to get all files, use %s", humanize.Plural(int(selection.OmittedFiles), "file"),
@@ -99,13 +88,11 @@ func (r *Resolver) receiveFetchResult(ctx context.Context, fetch *pb.FetchConten
 		if errors.Is(err, io.EOF) {
 			err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s closed the connection before the download was complete", nodeName)
 		}
-		switch {
-		case err != nil:
+		if err != nil {
 			return nil, fault.Crossed(err, false)
-		case reported.Source != "", reported.Whole != nil && !fetch.AsInput:
+		}
+		if reported.Source != "" || reported.Whole != nil {
 			return reported, nil
-		case reported.Whole != nil, fetch.ResolveOnly:
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s runs an older version of llmos that cannot import job inputs", nodeName).Hint("upgrade every server, then the agents")
 		}
 		r.Reporter.Progress(reported.Bytes, reported.BytesTotal)
 	}

@@ -53,7 +53,7 @@ func (r *Resolver) importInput(ctx context.Context, spec *pb.JobSpec, role *pb.R
 		return nil, err
 	}
 	what := fmt.Sprintf("%s (%s)", strings.TrimPrefix(remote.Source, importsource.VerifiedPrefix), humanize.Bytes(remote.BytesTotal))
-	notice := DescribeOmittedFiles(m.URL, remote)
+	notice := DescribeOmittedFiles(remote)
 	if notice != "" {
 		r.Reporter.Warn(notice)
 	}
@@ -66,7 +66,7 @@ func (r *Resolver) importInput(ctx context.Context, spec *pb.JobSpec, role *pb.R
 	case ref == nil:
 		r.notef("downloading %s", what)
 		err = r.FetchOnNode(ctx, name, fetch.AsQueue, fetch, MaxImportAttempts, func(last *pb.FetchProgress) (err error) {
-			if actual := DescribeOmittedFiles(m.URL, last); actual != notice && actual != "" { // another node downloaded the files
+			if actual := DescribeOmittedFiles(last); actual != notice && actual != "" { // another node downloaded the files
 				r.Reporter.Warn(actual)
 			}
 			ref, err = r.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source})

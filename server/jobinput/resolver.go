@@ -1,7 +1,7 @@
 // Package jobinput turns a job's hf://, s3:// and checkpoint inputs into temporary artifact versions
 // of the job's queue. The package uses only the public API, so every step has the caller's rights.
 // A server runs the steps for a job file that arrives over HTTP. The CLI runs the same steps over
-// gRPC, which lets the CLI show progress and use servers of earlier releases.
+// gRPC, which lets the CLI show progress.
 package jobinput
 
 import (
@@ -152,7 +152,7 @@ func (r *Resolver) resolveNumberedInput(ctx context.Context, queue string, ref *
 	if !isNumbered(ref) {
 		return ref, nil
 	}
-	found, err := r.ResolveName(ctx, &pb.ResolveInputRequest{Queue: queue, Artifact: ref}, "")
+	found, err := r.ResolveName(ctx, &pb.ResolveInputRequest{Queue: queue, Artifact: ref})
 	// If the name is neither an artifact nor a job, the submission reports the error with its location.
 	if err != nil || found.JobId == "" {
 		return ref, err

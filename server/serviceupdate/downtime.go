@@ -1,7 +1,7 @@
 // Package serviceupdate selects the revision for a rollback, and handles updates on a cluster without
 // spare capacity. The package uses only the public API, so every step has the caller's rights. The
 // server's handlers run the steps in process. The CLI runs the same steps over gRPC, which lets the
-// CLI prompt the user and use servers of earlier releases.
+// CLI prompt the user.
 package serviceupdate
 
 import (
@@ -120,11 +120,9 @@ type Cluster interface {
 }
 
 // AcceptDowntime stops the older replicas if the submitted revision needs their capacity. It then
-// removes the warning about the downtime from resp. predicted may be nil.
-func AcceptDowntime(ctx context.Context, c Cluster, resp *pb.SubmitJobResponse, predicted *Downtime) error {
-	// A server of an earlier release does not set RequiresDowntime.
-	required := resp.RequiresDowntime || predicted.NeedsConsent() && predicted.Blocked == nil
-	if !required {
+// removes the warning about the downtime from resp.
+func AcceptDowntime(ctx context.Context, c Cluster, resp *pb.SubmitJobResponse) error {
+	if !resp.RequiresDowntime {
 		return nil
 	}
 	resp.Warnings = slices.DeleteFunc(resp.Warnings, func(w string) bool { return strings.Contains(w, "--stop-first") })

@@ -9,7 +9,7 @@ import (
 func TestUsageCSVEscapesFormulasAndLeavesUnknownValuesEmpty(t *testing.T) {
 	const hour = milliMSInHour
 	days := []*pb.UsageDay{
-		{Day: 20_000, Queue: "old", User: "=1+1", GpuMilliMs: hour},
+		{Day: 20_000, Queue: "old", User: "=1+1", GpuMilliMs: hour, GpuModels: []*pb.GpuModelUsage{{AllocatedMilliMs: hour}}},
 		{Day: 20_001, Queue: "new", User: "ann", GpuMilliMs: 4 * hour, Waits: 2, WaitMs: 1500,
 			GpuModels: []*pb.GpuModelUsage{{Model: "H100", AllocatedMilliMs: 4 * hour, MeasuredMilliMs: 2 * hour, UsedMilliMs: hour}}},
 	}

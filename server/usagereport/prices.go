@@ -72,7 +72,7 @@ func (p Prices) UnusedModels(days []*pb.UsageDay) []string {
 func usedGPUModels(days []*pb.UsageDay) []string {
 	models := map[string]bool{}
 	for _, d := range days {
-		for _, m := range usageByModel(d) {
+		for _, m := range d.GpuModels {
 			models[m.Model] = true
 		}
 	}

@@ -97,14 +97,6 @@ func (s *Row) addOtherUsage(d *pb.UsageDay) {
 	s.CompletionTokens += d.CompletionTokens
 }
 
-// usageByModel returns the GPU time of a record by model. An older server reports no models.
-func usageByModel(d *pb.UsageDay) []*pb.GpuModelUsage {
-	if len(d.GpuModels) == 0 && d.GpuMilliMs > 0 {
-		return []*pb.GpuModelUsage{{AllocatedMilliMs: d.GpuMilliMs}}
-	}
-	return d.GpuModels
-}
-
 // Sum returns the sum of each group and the total. The rows are sorted by day if the layout has
 // that column, and then by descending usage.
 func Sum(days []*pb.UsageDay, l Layout) (rows []*Row, total *Row) {
@@ -118,7 +110,7 @@ func Sum(days []*pb.UsageDay, l Layout) (rows []*Row, total *Row) {
 		return byGroup[g]
 	}
 	for _, d := range days {
-		for _, m := range usageByModel(d) {
+		for _, m := range d.GpuModels {
 			row(l.groupOf(d, m.Model)).addGPUs(m, l.Prices)
 			total.addGPUs(m, l.Prices)
 		}

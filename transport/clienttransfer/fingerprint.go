@@ -6,8 +6,6 @@ import (
 	"errors"
 	"io"
 
-	"google.golang.org/grpc"
-
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
@@ -61,18 +59,16 @@ func sendFingerprints(m *chunk.Manifest, send func(*pb.ContentPart) error) error
 	return nil
 }
 
-// FetchFingerprints returns the file fingerprints of content d. read opens a stream of
-// fingerprints, or of the manifest if manifest is true. Older nodes and servers send no
-// fingerprints, so FetchFingerprints falls back to computing them from the manifest.
-func FetchFingerprints(ctx context.Context, d chunk.Digest, read func(ctx context.Context, manifest bool) (grpc.ServerStreamingClient[pb.ContentPart], error)) (out []FileFingerprint, err error) {
-	stream, err := read(ctx, false)
+// FetchFingerprints returns the file fingerprints of the content that req selects. req.Files must be set.
+func FetchFingerprints(ctx context.Context, api pb.ClusterServiceClient, req *pb.ReadContentRequest) (out []FileFingerprint, err error) {
+	stream, err := api.ReadContent(ctx, req)
 	if err != nil {
 		return nil, fault.Crossed(err, false)
 	}
 	for {
 		part, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			break
+			return out, nil
 		}
 		if err != nil {
 			return nil, fault.Crossed(err, false)
@@ -84,14 +80,4 @@ func FetchFingerprints(ctx context.Context, d chunk.Digest, read func(ctx contex
 			out = append(out, f)
 		}
 	}
-	if len(out) > 0 {
-		return out, nil
-	}
-	m, err := FetchManifest(ctx, d, func(ctx context.Context, _ bool, _ *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		return read(ctx, true)
-	})
-	if err != nil {
-		return nil, err
-	}
-	return fingerprintFiles(m), nil
 }

@@ -161,14 +161,10 @@ func receiveWanted(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendC
 	})
 }
 
-// UploaderFromProto converts the server's description of the caller. A server of an earlier release
-// sends no description, so the upload is unrestricted and belongs to chunk.UnknownUploader.
+// UploaderFromProto converts the server's description of the caller.
 func UploaderFromProto(from *pb.ContentUploader) chunk.Uploader {
-	if from == nil {
-		return chunk.Uploader{ID: chunk.UnknownUploader, ReadsAll: true}
-	}
-	by := chunk.Uploader{ID: from.Id, ReadsAll: from.ReadsAll, Readable: map[chunk.Digest]bool{}}
-	for _, raw := range from.Readable {
+	by := chunk.Uploader{ID: from.GetId(), ReadsAll: from.GetReadsAll(), Readable: map[chunk.Digest]bool{}}
+	for _, raw := range from.GetReadable() {
 		if d, err := chunk.DigestFromBytes(raw); err == nil {
 			by.Readable[d] = true
 		}

@@ -15,7 +15,6 @@ import (
 	"llmos/agent/envbuild"
 	"llmos/agent/envspec"
 	"llmos/cmd/llmos/cli/clibase"
-	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -25,7 +24,7 @@ func buildEnvCommand(a *clibase.App) *cobra.Command {
 	return &cobra.Command{Use: "build-env REQUIREMENTS SETUP", Short: "Build a job's environment (used internally by build jobs)", Hidden: true, DisableFlagParsing: true,
 		Example: "  llmos build-env requirements.txt ''", Args: clibase.RequireArgCount(1, 2, "a requirements file and a setup script, which may be empty"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if slices.Equal(args, []string{submit.CheckBuildOptionsArg}) {
+			if slices.Equal(args, []string{"--supports-options"}) { // the build jobs of llmos 0.10 run this check first
 				return nil
 			}
 			args = append(args, "")

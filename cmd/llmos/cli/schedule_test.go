@@ -26,7 +26,11 @@ func (s *fakeServer) SetQueues(_ context.Context, r *pb.SetQueuesRequest) (*pb.S
 }
 
 func (s *fakeServer) ListQueues(context.Context, *pb.ListQueuesRequest) (*pb.ListQueuesResponse, error) {
-	return &pb.ListQueuesResponse{Queues: exampleQueues()}, nil
+	queues := exampleQueues()
+	for _, v := range queues {
+		v.Effective = &pb.EffectiveQueueRules{Network: pb.NetworkReach_NETWORK_REACH_ALL}
+	}
+	return &pb.ListQueuesResponse{Queues: queues}, nil
 }
 
 func (s *fakeServer) ListUsage(context.Context, *pb.ListUsageRequest) (*pb.ListUsageResponse, error) {
@@ -90,9 +94,12 @@ func exampleQueues() []*pb.QueueView {
 func exampleUsageDays() []*pb.UsageDay {
 	const hour = int64(1000 * 3_600_000)
 	return []*pb.UsageDay{
-		{Day: 20_000, Queue: "a/b", User: "ann", GpuMilliMs: 12 * hour, CpuMilliMs: 30 * hour, Jobs: 3},
-		{Day: 20_001, Queue: "a/b", User: "ann", GpuMilliMs: 8 * hour, Jobs: 1},
-		{Day: 20_001, Queue: "default", User: "bob", GpuMilliMs: 25 * hour / 2, CpuMilliMs: hour / 100, Jobs: 40},
+		{Day: 20_000, Queue: "a/b", User: "ann", GpuMilliMs: 12 * hour, CpuMilliMs: 30 * hour, Jobs: 3,
+			GpuModels: []*pb.GpuModelUsage{{AllocatedMilliMs: 12 * hour}}},
+		{Day: 20_001, Queue: "a/b", User: "ann", GpuMilliMs: 8 * hour, Jobs: 1,
+			GpuModels: []*pb.GpuModelUsage{{AllocatedMilliMs: 8 * hour}}},
+		{Day: 20_001, Queue: "default", User: "bob", GpuMilliMs: 25 * hour / 2, CpuMilliMs: hour / 100, Jobs: 40,
+			GpuModels: []*pb.GpuModelUsage{{AllocatedMilliMs: 25 * hour / 2}}},
 	}
 }
 

@@ -21,9 +21,8 @@ import (
 //	contexts/ID/                      each further context, with the same files
 //	current-context                   the ID of the current context; missing for the first context
 //
-// Releases without contexts use only the top-level client.json and tls/. They rewrite client.json,
-// so the name is in a separate file. A context's directory never moves, because running commands
-// save renewed certificates there. The Python SDK reads the same layout in _credentials.py.
+// A context's directory never moves, because running commands save renewed certificates there. The
+// Python SDK reads the same layout in _credentials.py.
 
 const (
 	contextsDir        = "contexts"
@@ -41,7 +40,7 @@ type Context struct {
 }
 
 // contextSettings is the content of context.json. The content applies only while the directory belongs
-// to the same cluster, because an older release can replace the login.
+// to the same cluster, because a login to another cluster can replace the other files.
 type contextSettings struct {
 	Name      string `json:"name"`
 	ClusterID string `json:"cluster_id"`
@@ -169,8 +168,7 @@ func (cs *Contexts) names() string {
 	return strings.Join(names, ", ")
 }
 
-// NewDir returns a directory for a new context of the cluster. It prefers the top level, where
-// older releases find the login.
+// NewDir returns a directory for a new context of the cluster. The first context uses the top level.
 func (cs *Contexts) NewDir(clusterID string) string {
 	dir, id := cs.Root, toContextName(clusterID)
 	for n := 1; slices.ContainsFunc(cs.All, func(c Context) bool { return c.Dir == dir }); n++ {

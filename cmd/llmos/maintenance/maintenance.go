@@ -54,9 +54,8 @@ type run struct {
 	api    API
 	failed atomic.Pointer[error] // the first failure; no action starts after it
 
-	mu            sync.Mutex
-	skipped       []string
-	serversByNode map[string][]string // see rememberServers
+	mu      sync.Mutex
+	skipped []string
 }
 
 // Run maintains the given nodes in the order of their names. After a failure, it lets the actions in

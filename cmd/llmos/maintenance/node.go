@@ -279,7 +279,6 @@ func (r *run) fetchNode(ctx context.Context, n *pb.Node) (*pb.NodeView, error) {
 	}
 	for _, v := range resp.GetNodes() {
 		if v.GetNode().GetId() == n.Id {
-			r.rememberServers(v)
 			return v, nil
 		}
 	}
@@ -299,9 +298,6 @@ func (r *run) fetchNodes(ctx context.Context) ([]*pb.NodeView, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.CallTimeout)
 	defer cancel()
 	resp, err := r.api.ListNodes(ctx, &pb.ListNodesRequest{})
-	for _, v := range resp.GetNodes() {
-		r.rememberServers(v)
-	}
 	return resp.GetNodes(), err
 }
 

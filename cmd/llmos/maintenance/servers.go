@@ -15,25 +15,6 @@ import (
 // maxServerLag is the number of log entries by which a healthy server may be behind the leader.
 const maxServerLag = 1000
 
-// rememberServers records the servers on the host of v, or adds the recorded servers if v lists none. A new
-// leader of an earlier release cannot locate a server until it responds, and maintenance causes elections.
-func (r *run) rememberServers(v *pb.NodeView) {
-	loss := v.GetRemovalLoss()
-	if loss == nil {
-		return
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if len(loss.Servers) == 0 {
-		loss.Servers = r.serversByNode[v.Node.Id]
-		return
-	}
-	if r.serversByNode == nil {
-		r.serversByNode = map[string][]string{}
-	}
-	r.serversByNode[v.Node.Id] = loss.Servers
-}
-
 // otherServerHost returns why the maintenance of v must wait for the host of another server, or "".
 // The oldest drain goes first, so the rule also holds between commands and after an interruption.
 func (r *run) otherServerHost(ctx context.Context, v *pb.NodeView) string {

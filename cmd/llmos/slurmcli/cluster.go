@@ -17,8 +17,7 @@ import (
 
 const mib = 1 << 20
 
-// listNodes returns the nodes in the natural order of their names. The filter may be nil. Servers before
-// state version 10 ignore the filter, so the caller must also apply it.
+// listNodes returns the nodes in the natural order of their names. The filter may be nil.
 func (c *command) listNodes(ctx context.Context, filter *pb.SlurmNodeFilter) (*pb.ListNodesResponse, error) {
 	resp, err := call(ctx, c, (*client.Client).ListNodes, &pb.ListNodesRequest{Slurm: filter})
 	slices.SortFunc(resp.GetNodes(), func(a, b *pb.NodeView) int { return compareHosts(a.Node.Name, b.Node.Name) })
@@ -26,7 +25,7 @@ func (c *command) listNodes(ctx context.Context, filter *pb.SlurmNodeFilter) (*p
 }
 
 // listPlannedNodes returns a node for each host that the pools could add. The nodes have no state, so they
-// have no free resources. A server without pools returns an error, which leaves the result empty.
+// have no free resources. The result is empty if the request fails.
 func (c *command) listPlannedNodes(ctx context.Context) (nodes []*pb.NodeView) {
 	resp, _ := call(ctx, c, (*client.Client).ListPools, &pb.ListPoolsRequest{})
 	for _, p := range resp.GetPools() {

@@ -40,54 +40,25 @@ func (c *command) listJobs(ctx context.Context, req *pb.ListJobsRequest, f jobFi
 		if spec := v.Job.Spec; spec.Array != nil {
 			arrays[v.Job.Id] = cmp.Or(arrays[v.Job.Id], v.Job) // several pages can have the array
 		} else if !isParent(v.Job) {
-			jobs = append(jobs, &job{Job: v.Job, view: v, array: arrays[v.Job.Parent], user: spec.Slurm.GetUser(), now: c.now})
+			j := &job{Job: v.Job, view: v, array: arrays[v.Job.Parent], user: spec.Slurm.GetUser(), reason: v.SlurmReason, now: c.now}
+			jobs = append(jobs, j)
 		}
 	}
-	setPendingReasons(jobs)
 	c.nameOwners(ctx, jobs)
 	if err := c.nameHosts(ctx, jobs); err != nil {
 		return nil, err
 	}
-	return c.filterJobs(ctx, f, jobs), nil
+	return jobs, nil
 }
 
 // isParent reports whether j is an array, a cron job or a service.
 func isParent(j *pb.Job) bool { return j.Spec.Array != nil || j.Spec.Cron != nil || j.Serving != nil }
 
-// setPendingReasons sets Slurm's reason codes. `llmos why` has the scheduler's own explanation. A server
-// that ignores the filter sends no codes, so they are derived from its unfiltered list.
-func setPendingReasons(jobs []*job) {
-	running, isBehind := map[*pb.Job]int32{}, map[string]bool{}
-	for _, j := range jobs {
-		if j.array != nil && !j.isPending() && !j.isFinished() {
-			running[j.array]++
-		}
-	}
-	for _, j := range jobs {
-		if !j.isPending() {
-			continue
-		}
-		j.reason = cmp.Or(j.view.SlurmReason, slurm.BlockedReason(j.Job, j.array, running[j.array], j.now.UnixMilli()))
-		if j.reason == "" {
-			j.reason = slurm.QueuedReason(isBehind[j.Spec.Queue])
-			isBehind[j.Spec.Queue] = true
-		}
-	}
-}
-
 // nameOwners sets the user of the jobs that no Slurm command submitted.
 func (c *command) nameOwners(ctx context.Context, jobs []*job) {
 	unnamed := slices.DeleteFunc(slices.Clone(jobs), func(j *job) bool { return j.user != "" })
-	names := c.ownerNames(ctx, unnamed)
-	for _, j := range unnamed {
-		j.user = *names[j.User]
-	}
-}
-
-// ownerNames returns the names of the llmos users who own the jobs, by user ID.
-func (c *command) ownerNames(ctx context.Context, jobs []*job) map[string]*string {
 	names := map[string]*string{}
-	for _, j := range jobs {
+	for _, j := range unnamed {
 		if names[j.User] == nil {
 			names[j.User] = new(j.User)
 		}
@@ -95,7 +66,9 @@ func (c *command) ownerNames(ctx context.Context, jobs []*job) map[string]*strin
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	c.cluster.NameUsers(ctx, slices.Collect(maps.Values(names)))
-	return names
+	for _, j := range unnamed {
+		j.user = *names[j.User]
+	}
 }
 
 // nameHosts sets the hosts of the jobs that have started.
@@ -259,40 +232,6 @@ func (c *command) onlyOwnJobs(ctx context.Context, f *jobFilter) error {
 	isSuperuser, err := c.isSuperuser(ctx)
 	f.own = !isSuperuser
 	return err
-}
-
-// filterJobs returns the jobs that match f. Servers before state version 10 ignore the filter in the request.
-func (c *command) filterJobs(ctx context.Context, f jobFilter, jobs []*job) []*job {
-	has := func(list []string, value string) bool { return len(list) == 0 || slices.Contains(list, value) }
-	jobs = slices.DeleteFunc(jobs, func(j *job) bool {
-		return !has(f.names, j.name()) || !has(f.accounts, j.option("account")) || !has(f.qos, j.qos()) ||
-			len(f.partitions) > 0 && !slices.ContainsFunc(strings.Split(j.partition(), ","), func(p string) bool { return has(f.partitions, p) }) ||
-			len(f.states) > 0 && !slices.Contains(f.states, stateIndex(j.state())) ||
-			f.submittedBeforeMS != 0 && j.SubmittedMs >= f.submittedBeforeMS ||
-			len(f.hosts) > 0 && !slices.ContainsFunc(j.hosts, func(host string) bool { return has(f.hosts, host) })
-	})
-	return c.filterByUser(ctx, f, jobs)
-}
-
-// filterByUser applies the filter's users. A name matches the Unix account that submitted a job, or
-// the llmos user who owns the job.
-func (c *command) filterByUser(ctx context.Context, f jobFilter, jobs []*job) (selected []*job) {
-	if !f.hasUsers() || len(jobs) == 0 {
-		return jobs
-	}
-	var owners map[string]*string
-	if len(f.users) > 0 {
-		owners = c.ownerNames(ctx, jobs)
-	}
-	for _, j := range jobs {
-		isNamed := slices.ContainsFunc(f.users, func(name string) bool {
-			return name == j.user || name == *owners[j.User] || j.Spec.Slurm != nil && name == j.uid()
-		})
-		if isNamed || f.own && j.User == f.owner {
-			selected = append(selected, j)
-		}
-	}
-	return selected
 }
 
 // steps returns the batch script and the steps of a job's latest attempt.

@@ -48,11 +48,6 @@ func (c *command) scancel(ctx context.Context) error {
 	jobs = slices.DeleteFunc(jobs, func(j *job) bool {
 		return j.isFinished() || len(ids) == 0 && j.Replica != nil // a filter must not stop a service
 	})
-	// A server without job numbers ignores the IDs in the request and lists every job.
-	hasNumber := func(j *job) bool { return j.Number != 0 || j.array.GetNumber() != 0 }
-	if len(ids) > 0 && len(jobs) > 0 && !slices.ContainsFunc(jobs, hasNumber) {
-		return errors.New("the cluster has no job numbers; upgrade the servers, or use llmos stop")
-	}
 	var result error
 	var whole []*job
 	report := func(id string, err error) {

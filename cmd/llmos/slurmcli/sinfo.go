@@ -222,9 +222,6 @@ func (c *command) sinfo(ctx context.Context) error {
 			rows = append(rows, &nodeGroup{partition: p})
 		}
 		for _, n := range p.nodes {
-			if len(hosts) > 0 && !slices.Contains(hosts, n.Node.Name) || !slurm.MatchesNodeState(filter, n) {
-				continue
-			}
 			row := &nodeGroup{p, []*pb.NodeView{n}}
 			key := c.groupKey(t, row)
 			if group := byKey[key]; group == nil {

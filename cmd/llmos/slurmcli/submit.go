@@ -230,12 +230,7 @@ func (c *command) submit(ctx context.Context, v slurm.Values, spec *pb.JobSpec, 
 	if v.Has("test-only") {
 		return nil, c.printPlan(ctx, spec)
 	}
-	resp, err := call(ctx, c, (*client.Client).SubmitJob, &pb.SubmitJobRequest{Spec: spec, Payload: payload})
-	if err == nil && resp.JobNumber == 0 && !resp.RepeatedRequest { // such a server ignores the fields that it does not know
-		_, _ = call(ctx, c, (*client.Client).StopJob, &pb.StopJobRequest{JobId: resp.JobId})
-		return nil, errors.New("the servers are too old for Slurm's commands; upgrade them")
-	}
-	return resp, err
+	return call(ctx, c, (*client.Client).SubmitJob, &pb.SubmitJobRequest{Spec: spec, Payload: payload})
 }
 
 func (c *command) printPlan(ctx context.Context, spec *pb.JobSpec) error {

@@ -33,8 +33,6 @@ type Batcher struct {
 	RequestID    string  // base of each job's request ID
 	InTask       bool    // the CLI uses the credentials of a task
 	Digests      RequestDigests
-
-	batchingUnsupported bool // the server may not support SubmitJobs
 }
 
 // SubmitNextBatch submits the next batch of jobs and returns one answer per job. ids holds the IDs
@@ -56,10 +54,7 @@ func (b *Batcher) SubmitNextBatch(ctx context.Context, s JobSubmitter, ids []str
 			req.Jobs = append(req.Jobs, b.requestFor(first+i))
 		}
 		resp, err := s.SubmitJobs(ctx, req)
-		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
-			return unpackBatchResponse(resp, first, err)
-		}
-		b.batchingUnsupported = true // an older server or a real conflict; single submissions handle both
+		return unpackBatchResponse(resp, first, err)
 	}
 	resp, err := s.SubmitJob(ctx, b.requestFor(first))
 	if err != nil {
@@ -93,7 +88,7 @@ func extractFailedJobIndex(err error) (index int) {
 // a request may depend on another job in that request.
 func (b *Batcher) nextBatchSize(first int) int {
 	n, bytes := 0, 0
-	for i := first; i < len(b.Specs) && n < maxJobsPerRequest && !b.batchingUnsupported; i++ {
+	for i := first; i < len(b.Specs) && n < maxJobsPerRequest; i++ {
 		bytes += proto.Size(b.Specs[i])
 		if n > 0 && (bytes > maxRequestBytes || slices.ContainsFunc(b.Dependencies[i], func(need int) bool { return need >= first })) {
 			break

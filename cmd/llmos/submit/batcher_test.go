@@ -17,7 +17,6 @@ import (
 // fakeSubmitClient is a fake server that records the jobs in each request, in the form
 // NAME<DEPENDENCY. It rejects jobs named "full" or "wrong".
 type fakeSubmitClient struct {
-	old   bool // if true, the server does not support SubmitJobs
 	taken []string
 	keys  map[string]bool
 }
@@ -40,9 +39,6 @@ func (d *fakeSubmitClient) SubmitJob(_ context.Context, req *pb.SubmitJobRequest
 }
 
 func (d *fakeSubmitClient) SubmitJobs(_ context.Context, req *pb.SubmitJobsRequest, _ ...grpc.CallOption) (*pb.SubmitJobsResponse, error) {
-	if d.old {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the llmos that was asked does not know the call")
-	}
 	resp := &pb.SubmitJobsResponse{}
 	var words []string
 	for i, one := range req.Jobs {
@@ -65,15 +61,13 @@ func (d *fakeSubmitClient) SubmitJobs(_ context.Context, req *pb.SubmitJobsReque
 func TestJobBatchesAreSplitAtDependencies(t *testing.T) {
 	for _, c := range []struct {
 		jobs string // NAME<INDEX depends on the job at INDEX
-		old  bool
 		want string
 	}{
-		{"a b c", false, "a b c"},
-		{"a b<0 c<0 d<1 e", false, "a|b<a-1 c<a-1|d<b-1 e"},
-		{"a b<0 c", true, "a|b<a-1|c"},
-		{"a full c", false, "a full c|1: the queue is full"},
-		{"a b<0 wrong d", false, "a|2: queue: there is no such queue"},
-		{"a", false, "a"},
+		{"a b c", "a b c"},
+		{"a b<0 c<0 d<1 e", "a|b<a-1 c<a-1|d<b-1 e"},
+		{"a full c", "a full c|1: the queue is full"},
+		{"a b<0 wrong d", "a|2: queue: there is no such queue"},
+		{"a", "a"},
 	} {
 		j := &Batcher{RequestID: "k"}
 		for word := range strings.FieldsSeq(c.jobs) {
@@ -84,7 +78,7 @@ func TestJobBatchesAreSplitAtDependencies(t *testing.T) {
 			}
 			j.Specs, j.Dependencies = append(j.Specs, spec), append(j.Dependencies, needs)
 		}
-		d := &fakeSubmitClient{old: c.old, keys: map[string]bool{}}
+		d := &fakeSubmitClient{keys: map[string]bool{}}
 		var ids []string
 		for len(ids) < len(j.Specs) {
 			answers, failedIndex, err := j.SubmitNextBatch(t.Context(), d, ids)

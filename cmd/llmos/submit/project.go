@@ -316,7 +316,7 @@ func (p *Preparer) Notify(format string, args ...any) {
 }
 
 // inspectNodes describes the nodes that could run a job. If probe is true, the result reports whether
-// they share dir. The result is nil if the servers cannot answer, and the job is then submitted unchanged.
+// they share dir. The result is nil if the servers reject the request, and the job is then submitted unchanged.
 func (p *Preparer) inspectNodes(ctx context.Context, spec *pb.JobSpec, dir string, probe bool) (*pb.InspectWorkdirResponse, error) {
 	if p.Cluster.InTask {
 		return p.currentTask(ctx).nodes(), nil
@@ -343,7 +343,7 @@ func (p *Preparer) inspectNodes(ctx context.Context, spec *pb.JobSpec, dir strin
 			return nil, err
 		}
 	}
-	p.inspected[key] = resp // an older server does not know the call
+	p.inspected[key] = resp
 	return resp, nil
 }
 
@@ -355,7 +355,5 @@ func (p *Preparer) ResolveQueue(ctx context.Context, spec *pb.JobSpec) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
-	// The error is ignored, because servers of the first release cannot list users. The next request
-	// reports any other error.
-	spec.Queue, _ = p.Cluster.DefaultQueue(ctx)
+	spec.Queue, _ = p.Cluster.DefaultQueue(ctx) // the next request reports an error
 }

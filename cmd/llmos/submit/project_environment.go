@@ -14,7 +14,6 @@ import (
 	"strings"
 
 	"llmos/agent/envspec"
-	"llmos/cmd/llmos/project"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/shellword"
@@ -38,10 +37,6 @@ const (
 	// nameDigits is the number of a key's digits in the name of an artifact.
 	nameDigits = 12
 )
-
-// CheckBuildOptionsArg is the only argument of a build-env command that does nothing. The command fails in
-// the release with state version 7, which ignores envspec.Options.
-const CheckBuildOptionsArg = "--supports-options"
 
 // errOtherVariables means that a running build has the request's files, but other variables.
 var errOtherVariables = errors.New("the running build has other environment variables")
@@ -191,7 +186,7 @@ func (r *environmentRequest) measure(ctx context.Context, names []string) (envsp
 // outdated counts the environments that were rejected before.
 func (r *environmentRequest) checkInputs(ctx context.Context, key string, recorded []*pb.BuildInput, outdated int) (next string, changed []string, err error) {
 	names := inputNames(recorded)
-	if len(recorded) == 0 && outdated == 0 { // an earlier release has built the environment
+	if len(recorded) == 0 && outdated == 0 { // a stored environment can lack the record of its inputs
 		names = r.project.GuessedInputs()
 	}
 	current, err := r.measure(ctx, names)
@@ -219,7 +214,7 @@ func (r *environmentRequest) checkInputs(ctx context.Context, key string, record
 // findEnvironment returns the caller's environment with the given name, or else the caller's unfinished build.
 func (p *Preparer) findEnvironment(ctx context.Context, r *environmentRequest, name string) (*pb.ResolveInputResponse, error) {
 	req := &pb.ResolveInputRequest{Queue: r.queue(), Artifact: &pb.ArtifactRef{Name: name}, Use: pb.InputUse_INPUT_USE_ENVIRONMENT, UnixUser: r.role.User}
-	return p.InputResolver().ResolveName(ctx, req, r.nodes.GetCaller())
+	return p.InputResolver().ResolveName(ctx, req)
 }
 
 // findOrStartBuild returns a valid environment. If none exists, ref has only a name, and build is the ID of
@@ -341,12 +336,6 @@ func (p *Preparer) newBuildSpec(ctx context.Context, r *environmentRequest, arti
 		return nil, err
 	}
 	script := `exec "$LLMOS_PROGRAM" build-env ` + shellword.SingleQuote(r.project.Requirements) + " " + shellword.SingleQuote(r.setup)
-	if r.options.NeedsCurrentAgent() || project.IsSetuptoolsProject(r.project.Requirements) {
-		script = `"$LLMOS_PROGRAM" build-env ` + CheckBuildOptionsArg + ` 2>/dev/null || { echo "llmos: node $LLMOS_NODE_NAME runs an earlier release, which cannot install ` +
-			`extras, workspaces or setup.py; ask an administrator to upgrade the agent" >&2; exit 1; }; ` + script
-	}
-	// The build command of an earlier release does not create this output.
-	script = "mkdir -p " + taskconventions.WheelsDir + "; " + script
 	role := &pb.RoleSpec{Name: jobspec.DefaultRoleName, Count: 1, User: r.role.User, Secrets: r.role.Secrets, Env: maps.Clone(r.env), Command: []string{"/bin/sh", "-c", script},
 		Outputs: []*pb.OutputSpec{{Artifact: artifact, Path: taskconventions.EnvironmentDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}}}
 	role.Env[envspec.OptionsEnv] = string(options)

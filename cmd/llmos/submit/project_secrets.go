@@ -4,8 +4,6 @@ import (
 	"context"
 
 	"llmos/agent/envspec"
-	"llmos/proto/fault"
-	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobinput"
 )
 
@@ -17,8 +15,7 @@ func (p *Preparer) addSecretVersions(ctx context.Context, r *environmentRequest)
 	all := map[string]string{}
 	for _, use := range r.role.Secrets {
 		found, err := p.findEnvironment(ctx, r, jobinput.SecretPrefix+use.Secret)
-		// A server of an earlier release rejects the name. Only the secret's name counts then.
-		if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
+		if err != nil {
 			return err
 		}
 		var version []byte

@@ -13,18 +13,11 @@ import (
 // This file passes built wheels from one environment build to the next. "Built wheels" in
 // agent/envbuild/DESIGN.md explains how a build selects a wheel.
 
-// storedWheelsStateVersion is the first state version that knows a build with a second output.
-const storedWheelsStateVersion = 10
-
 // attachWheels makes a build publish its wheels, and gives the build the wheels of the caller's earlier
 // builds. A build works without stored wheels, so attachWheels reports no errors.
 func (p *Preparer) attachWheels(ctx context.Context, r *environmentRequest, build *pb.RoleSpec) {
 	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
 	defer cancel()
-	status, _ := p.Cluster.GetStatus(ctx, &pb.GetStatusRequest{Local: true})
-	if status.GetStateVersion() < storedWheelsStateVersion {
-		return
-	}
 	name := r.queue() + "/wheels-" + r.options.Owner[:nameDigits]
 	output := &pb.OutputSpec{Artifact: name, Path: taskconventions.WheelsDir, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
 	build.Outputs = append(build.Outputs, output)

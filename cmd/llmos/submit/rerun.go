@@ -124,7 +124,8 @@ func arraySpecForFailedIndices(ctx context.Context, c JobQuerier, job *pb.Job) (
 	which, err := indices.Parse(why.GetFailedIndices())
 	switch {
 	case err != nil && job.CopiesFailed > 0:
-		return nil, conflictErrorf("the server did not report which indices of job array %s failed", job.Id).Hint("upgrade the server, or list the indices yourself, as in: llmos run --array 3,7,10")
+		return nil, conflictErrorf("the cluster no longer stores the failed jobs of job array %s", job.Id).
+			Hint("list the indices yourself, as in: llmos run --array 3,7,10")
 	case err != nil:
 		return nil, conflictErrorf("job array %s has no failed jobs to rerun", job.Id).Hint("to rerun a single array job, name it, as in: llmos run --again %s_%d", job.Id, indices.Of(job.Spec.Array).Min())
 	}

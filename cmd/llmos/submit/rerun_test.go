@@ -56,7 +56,7 @@ func TestRerunSpecIsBuiltFromOriginalJob(t *testing.T) {
 		"tick-1_0":  `generate_name:"tick"`,
 		"train-1":   `name:"train" after:{job:"good-1"}`,
 		"good-1":    "job array good-1 has no failed jobs to rerun",
-		"mute-1":    "the server did not report which indices of job array mute-1 failed",
+		"mute-1":    "the cluster no longer stores the failed jobs of job array mute-1",
 		"slow-1":    "cannot rerun job array slow-1, which is still stopping",
 		"tick-1":    "cannot rerun tick-1, which is a cron job",
 		"chat-1":    "cannot rerun chat-1, which is a service or a replica of a service",

@@ -82,7 +82,7 @@ func (b *inputBuffer) ackUpTo(ackedOffset uint64) {
 	b.changed.Broadcast()
 }
 
-// ackAllSent discards all sent input. It is used with older agents, which send no acknowledgments.
+// ackAllSent discards all sent input.
 func (b *inputBuffer) ackAllSent() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -133,9 +133,6 @@ func (t *Terminal) classifyStreamError(ctx context.Context, err error) error {
 
 // handleStarted handles the first message of a connection and starts sending input.
 func (t *Terminal) handleStarted(stream pb.ClusterService_ExecClient, s *pb.ExecStarted) error {
-	if s.TerminalId == "" && t.start.Return != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s runs an older llmos release that cannot reconnect to terminal sessions", s.NodeName).Hint("to open a new terminal, run: llmos exec JOB")
-	}
 	if t.noticeTimer != nil {
 		t.noticeTimer.Stop()
 		t.noticeTimer = nil
@@ -168,7 +165,7 @@ func (t *Terminal) sendInputLoop(stream pb.ClusterService_ExecClient, connID int
 		if err != nil {
 			return
 		}
-		if !t.Persistent { // older agents do not acknowledge input
+		if !t.Persistent { // the agent acknowledges input only if the client can reconnect
 			t.input.ackAllSent()
 		}
 	}

@@ -105,8 +105,7 @@ func showAudit(ctx context.Context, a *clibase.App, s *clibase.Session, req *pb.
 	return nil
 }
 
-// fetchUserNames returns user names by user ID and credential ID. The map is empty if the request
-// fails, as it does on older servers.
+// fetchUserNames returns user names by user ID and credential ID. The map is empty if the request fails.
 func fetchUserNames(ctx context.Context, s *clibase.Session) map[string]string {
 	all := map[string]string{}
 	users, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{})

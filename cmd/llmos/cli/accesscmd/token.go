@@ -220,14 +220,6 @@ func requestToken(ctx context.Context, a *clibase.App, cluster *client.Client, r
 	if err != nil {
 		return err
 	}
-	if req.Reusable != nil && !resp.Reusable { // an older server ignores the field
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot create a reusable token, because the servers run an older release").
-			Hint("upgrade every server, then run: llmos upgrade finish")
-	}
-	if len(req.NodeQueues) > 0 && len(resp.NodeQueues) == 0 {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot limit a token to queues, because the servers run an older release").
-			Hint("upgrade every server, then run: llmos upgrade finish")
-	}
 	a.PrintWarnings(resp.Warnings)
 	return a.PrintResult(output, resp, func() { showToken(a, resp, o, cluster.Servers()) })
 }

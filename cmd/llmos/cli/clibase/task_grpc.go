@@ -49,8 +49,7 @@ func dialTaskSocketForGRPC(ctx context.Context, socket string) (net.Conn, error)
 		resp, err = http.ReadResponse(bufio.NewReaderSize(c, 1), req) // no gRPC data arrives until the client writes, so buffering loses none
 	}
 	if err == nil && resp.StatusCode != http.StatusSwitchingProtocols {
-		err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node's agent responded with HTTP status %s", resp.Status).
-			Hint("the agent may run an older release, in which tasks can use only llmos run; upgrade the agent")
+		err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node's agent responded with HTTP status %s", resp.Status)
 	}
 	if err != nil {
 		c.Close()

@@ -28,9 +28,6 @@ func ReplaceUserIDs[T any](ctx context.Context, s *Session, items []T, field fun
 			break
 		}
 		maps.Copy(names, resp.Names)
-		for _, v := range resp.People { // older servers ignore NameIds and list users instead
-			names[v.GetPerson().GetId()] = v.GetPerson().GetName()
-		}
 	}
 	for _, f := range fields {
 		*f = cmp.Or(names[*f], *f)

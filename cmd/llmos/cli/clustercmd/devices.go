@@ -28,11 +28,8 @@ column shows the number of corrected and uncorrected memory errors.`,
 		Example: "  llmos devices\n  llmos devices gpu-17",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
-				nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Detail: true})
+				nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Node: cmp.Or(args...), Detail: true})
 				if err != nil {
-					return err
-				}
-				if err := filterToNode(nodes, cmp.Or(args...)); err != nil {
 					return err
 				}
 				return a.PrintResult(&f, nodes, func() { ShowDevices(a, nodes) })

@@ -1,9 +1,9 @@
 package clustercmd
 
 import (
+	"slices"
 	"testing"
 
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/clitest"
 )
@@ -13,9 +13,7 @@ import (
 func TestNodeAndClusterOutputListsEvents(t *testing.T) {
 	a, out, _ := clitest.NewTestApp()
 	nodes := clitest.ExampleNodes()
-	if err := filterToNode(nodes, "gpu-1"); err != nil {
-		t.Fatal(err)
-	}
+	nodes.Nodes = slices.DeleteFunc(nodes.Nodes, func(v *pb.NodeView) bool { return v.Node.Name != "gpu-1" })
 	nodes.Nodes[0].Events = []*pb.Event{
 		{TimeMs: clitest.FixedNow.AddDate(0, 0, -3).UnixMilli(), Kind: "node.registered", Message: "node gpu-1 joined with 4 devices"},
 		{TimeMs: clitest.FixedNow.UnixMilli(), Kind: "node.silent", Message: "node gpu-1 does not answer"}}
@@ -25,9 +23,4 @@ func TestNodeAndClusterOutputListsEvents(t *testing.T) {
 	status.Events = []*pb.Event{{TimeMs: clitest.FixedNow.UnixMilli(), Kind: "queue.changed", Message: "queue vision was changed by u-1"}}
 	ShowStatus(a, status)
 	clitest.CheckGolden(t, "events.golden", out.String())
-
-	const want = `there is no node "gpu-9" (hint: to list the nodes, run: llmos nodes)`
-	if err := filterToNode(nodes, "gpu-9"); err == nil || fault.From(err).Error() != want {
-		t.Errorf("filterToNode(gpu-9) returned %v, want %q", err, want)
-	}
 }

@@ -33,9 +33,6 @@ The maintenance stops at the first failure and leaves that node drained. It skip
 unreachable or that an operator has drained, and then exits with an error. To continue after a
 failure or an interruption, run the command again with the same --name.`
 
-// maintenanceStateVersion is the first state version that records a maintenance in a node's drain.
-const maintenanceStateVersion = 8
-
 // maintainFlags holds the flags of `llmos maintain`.
 type maintainFlags struct {
 	name, stopAfter, nodeTimeout string
@@ -127,13 +124,6 @@ func (m *maintainFlags) selectNodes(ctx context.Context, s *clibase.Session, nam
 	labels, err := daemonconfig.ParseLabels(m.labels)
 	if err != nil {
 		return nil, err
-	}
-	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
-	if err != nil {
-		return nil, err
-	}
-	if status.StateVersion < maintenanceStateVersion {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the cluster's version does not support rolling maintenance").Hint("upgrade the servers; to see the progress, run: llmos upgrade")
 	}
 	list, err := s.ListNodes(ctx, &pb.ListNodesRequest{})
 	if err != nil {

@@ -42,9 +42,6 @@ users, the SANDBOX column then shows the reason for each node.`,
 				if err != nil {
 					return err
 				}
-				if err := filterToNode(nodes, name); err != nil {
-					return err
-				}
 				return a.PrintResult(&f, nodes, func() {
 					if !stale { // the lookup needs a leader
 						clibase.ReplaceUserIDs(ctx, s, nodes.Nodes, drainUserField)
@@ -235,21 +232,6 @@ func containerRuntimeCell(e *pb.ContainerEngine) clibase.TableCell {
 		return clibase.TableCell{Text: "unreachable", Color: clibase.ColorYellow}
 	}
 	return clibase.PlainCell(cmp.Or(e.GetKind(), "-"))
-}
-
-// filterToNode keeps only the node with the given name or ID, or all nodes if name is empty. The
-// CLI must filter because older servers ignore the filter in the request.
-func filterToNode(nodes *pb.ListNodesResponse, name string) error {
-	if name == "" {
-		return nil
-	}
-	nodes.Nodes = slices.DeleteFunc(nodes.Nodes, func(n *pb.NodeView) bool {
-		return n.GetNode().GetName() != name && n.GetNode().GetId() != name
-	})
-	if len(nodes.Nodes) == 0 {
-		return nodeNotFoundError(name)
-	}
-	return nil
 }
 
 func nodeNotFoundError(name string) error {

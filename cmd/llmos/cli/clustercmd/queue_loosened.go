@@ -24,14 +24,11 @@ func fetchQueueTree(ctx context.Context, s *clibase.Session) (queueTree, error) 
 }
 
 // restrictions returns the network policy, isolation, priority limit and Unix account in effect for
-// an existing queue. If the server does not report the first three, they are the queue's own settings.
+// an existing queue.
 func (t queueTree) restrictions(name string) *pb.Queue {
-	q := t[name].GetQueue()
-	r := &pb.Queue{Network: max(q.Network, pb.NetworkReach_NETWORK_REACH_ALL), Isolated: q.Isolated, PriorityMax: q.PriorityMax}
-	if e := t[name].GetEffective(); e != nil {
-		r.Network, r.Isolated, r.PriorityMax = e.Network, e.Isolated, e.PriorityMax
-	}
-	for ; q != nil; q = t[q.Parent].GetQueue() {
+	e := t[name].GetEffective()
+	r := &pb.Queue{Network: e.Network, Isolated: e.Isolated, PriorityMax: e.PriorityMax}
+	for q := t[name].GetQueue(); q != nil; q = t[q.Parent].GetQueue() {
 		r.Account = cmp.Or(q.Account, r.Account)
 	}
 	return r

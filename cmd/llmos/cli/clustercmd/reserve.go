@@ -59,8 +59,7 @@ func ReserveCommand(a *clibase.App) *cobra.Command {
 			}
 			return a.WithSession(cmd, &o.conn, func(ctx context.Context, s *clibase.Session) error {
 				plan, err := s.PlanReservation(ctx, &pb.PlanReservationRequest{Reservation: r})
-				// A server of an earlier release cannot plan a reservation, but can create it.
-				if err != nil && o.dryRun {
+				if err != nil && o.dryRun { // otherwise the plan only adds a warning
 					return mapReservationErrorToFlag(err)
 				}
 				stops := describeReservationConflicts(a, plan)

@@ -36,8 +36,7 @@ func UpgradeCommand(a *clibase.App) *cobra.Command {
 	cmd := newUpgradeSubcommand(a, "upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *clibase.Session) (*pb.Upgrade, error) {
 		status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
 		if err == nil && status.Upgrade == nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leader %s runs llmos %s, which does not support this command", status.LeaderId, status.Version).
-				Hint("upgrade all servers first")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the leader cannot list the servers").Hint("try again in a moment")
 		}
 		noteOutdatedLeader(status.GetUpgrade(), status.GetServers())
 		return status.GetUpgrade(), err

@@ -32,7 +32,7 @@ type checkpointPullFlags struct {
 func checkpointsPullCommand(a *clibase.App) *cobra.Command {
 	var o checkpointPullFlags
 	cmd := &cobra.Command{
-		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: clibase.RequireArgCount(0, 2, "a job and an optional directory"),
+		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: clibase.RequireArgCount(1, 2, "a job and an optional directory"),
 		Long: `Download a checkpoint into the directory DIR, or into the current directory if you omit DIR. Without
 @STEP, the command downloads the newest checkpoint that is on disk. The result has the shards of all
 ranks. If each rank saved a checkpoint of its own, each rank's part goes into a subdirectory such as
@@ -44,9 +44,6 @@ To resume an interrupted download, run the same command again with --force. With
 command reads from a store and needs no cluster.`,
 		Example: "  llmos checkpoints pull train\n  llmos checkpoints pull train-1@1200 /models\n  llmos checkpoints pull --store s3://runs/llmos train",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 { // earlier releases list the checkpoints of the job named pull
-				return listCheckpoints(a, cmd, &o.conn, &o.output, cmd.Name())
-			}
 			ref, err := jobspec.ParseResume(args[0])
 			if err != nil {
 				return err

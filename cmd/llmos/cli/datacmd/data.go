@@ -6,12 +6,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
-	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 )
 
@@ -229,9 +227,8 @@ To see the size of a job's rounds, run llmos why JOB.`,
 				clibase.ReplaceUserIDs(ctx, s, list.Artifacts, func(v *pb.ArtifactView) *string { return &v.Artifact.Owner })
 				used := computeDiskUsage(ctx, list.Artifacts, func(ctx context.Context, v *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error) {
 					exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-					return clienttransfer.FetchFingerprints(ctx, chunk.Digest(v.ManifestSha256), func(ctx context.Context, manifest bool) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-						return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: as.Queue, Index: list.Index, Manifest: manifest, Files: !manifest})
-					})
+					req := &pb.ReadContentRequest{Artifact: exact, AsQueue: as.Queue, Index: list.Index, Files: true}
+					return clienttransfer.FetchFingerprints(ctx, s.ClusterServiceClient, req)
 				})
 				if used.Volumes, err = fetchVolumeUsage(ctx, s); err != nil {
 					return err

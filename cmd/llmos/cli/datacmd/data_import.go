@@ -18,7 +18,7 @@ func importArtifactFromURL(ctx context.Context, a *clibase.App, s *clibase.Sessi
 	report := &ImportReporter{Bar: bar, Print: func(text string) { a.Eprintf("%s\n", clibase.SanitizeLine(text)) }}
 	resolver := &jobinput.Resolver{API: s.ClusterServiceClient, Reporter: report}
 	use := func(last *pb.FetchProgress) error {
-		if notice := jobinput.DescribeOmittedFiles(p.sourceURL, last); notice != "" {
+		if notice := jobinput.DescribeOmittedFiles(last); notice != "" {
 			report.Warn(notice)
 		}
 		req.NodeId, req.ManifestSha256, req.Source = fetch.NodeId, last.ManifestSha256, redactURL(p.sourceURL)

@@ -77,8 +77,7 @@ func rejectExcludedFile(path string, files *chunk.LocalFiles, exclude []string) 
 // setting. The servers apply the queue only to a new artifact, so the new version would not be
 // restricted as requested.
 func checkArtifactQueue(ctx context.Context, s *clibase.Session, timeout time.Duration, name, asQueue, queue string) error {
-	// Every release of the Python SDK pushes QUEUE/functions with --queue, also after a user has
-	// shared that artifact.
+	// The Python SDK pushes QUEUE/functions with --queue, also after a user has shared that artifact.
 	if queue == "" || name == queue+"/functions" {
 		return nil
 	}

@@ -25,11 +25,7 @@ func ListArtifacts(ctx context.Context, s *clibase.Session, name, queue string) 
 		if err != nil {
 			return nil, err
 		}
-		versions := page.Artifacts[0].Versions
-		if len(versions) > 0 && versions[0].Version >= req.BeforeVersion {
-			return page, nil // a server of an earlier release returns all versions
-		}
-		view.Versions = append(view.Versions, versions...)
+		view.Versions = append(view.Versions, page.Artifacts[0].Versions...)
 		list.UnreachableVersions = append(list.UnreachableVersions, page.UnreachableVersions...)
 		list.More = page.More
 	}

@@ -29,17 +29,13 @@ func (p versionPages) ListArtifacts(_ context.Context, req *pb.ListArtifactsRequ
 
 func TestPagesOfVersionsAreJoined(t *testing.T) {
 	want := []uint64{5, 4, 3, 2, 1}
-	for name, pages := range map[string]map[uint64][]uint64{
-		"three pages":                    {0: {5, 4}, 4: {3, 2}, 2: {1}},
-		"failover to an earlier release": {0: {5, 4}, 4: want},
-	} {
-		s := &clibase.Session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
-		list, err := ListArtifacts(t.Context(), s, "tokens", "")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(list.Artifacts[0].Versions) != len(want) || !slices.Equal(list.UnreachableVersions, want) || list.More {
-			t.Errorf("%s: listArtifacts() = %v, want the versions %v", name, list, want)
-		}
+	pages := map[uint64][]uint64{0: {5, 4}, 4: {3, 2}, 2: {1}}
+	s := &clibase.Session{Client: &client.Client{ClusterServiceClient: versionPages{pages: pages}}}
+	list, err := ListArtifacts(t.Context(), s, "tokens", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(list.Artifacts[0].Versions) != len(want) || !slices.Equal(list.UnreachableVersions, want) || list.More {
+		t.Errorf("ListArtifacts() = %v, want the versions %v", list, want)
 	}
 }

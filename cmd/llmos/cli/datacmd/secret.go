@@ -75,7 +75,7 @@ you update a secret, running tasks keep the previous value.`}
 		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewSecretServiceClient(s).SetSecret(ctx, &pb.SetSecretRequest{Queue: queue, Name: name, Value: value})
 			if err != nil {
-				return explainSecretError(err, queue)
+				return err
 			}
 			if resp.ReplacedUser != "" {
 				a.Eprintf("note: you replaced the value that %s set, for all jobs that use secret %s\n", resp.ReplacedUser, args[0])
@@ -98,17 +98,6 @@ func parseSecretArgument(arg string, personal bool) (queue, name string, err err
 			Hint("use only the secret's name: --personal %s", name)
 	}
 	return api.PersonalQueue, name, nil
-}
-
-// explainSecretError replaces the error of a server that mistakes api.PersonalQueue for a queue.
-func explainSecretError(err error, queue string) error {
-	message := fault.From(err).Fault.Message
-	namesQueue := strings.Contains(message, `queue "~"`) || strings.Contains(message, "in queue ~")
-	if queue != api.PersonalQueue || !namesQueue {
-		return err
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the server does not support personal secrets").
-		Hint("upgrade every server, then run: llmos upgrade finish")
 }
 
 // splitSecretPath splits QUEUE/NAME into queue and name. For /NAME, the queue is the root.
@@ -213,7 +202,7 @@ If the secret has leaked, also revoke the credential with the provider that issu
 		return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 			resp, err := pb.NewSecretServiceClient(s).RemoveSecret(ctx, &pb.RemoveSecretRequest{Queue: queue, Name: name})
 			if err != nil {
-				return explainSecretError(err, queue)
+				return err
 			}
 			return a.PrintResult(&output, resp, func() { a.Printf("deleted secret %s\n", args[0]) })
 		})

@@ -25,8 +25,8 @@ type queueVolumeUsage struct {
 func fetchVolumeUsage(ctx context.Context, s *clibase.Session) ([]queueVolumeUsage, error) {
 	usage := []queueVolumeUsage{}
 	list, err := ListAllVolumes(ctx, s, "")
-	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_CONFLICT || kind == pb.ErrorKind_ERROR_KIND_DENIED {
-		return usage, nil // the server is from a release without volumes, or the caller may list none
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED {
+		return usage, nil // the caller may list no volumes
 	}
 	for _, view := range list.GetVolumes() {
 		v := view.Volume

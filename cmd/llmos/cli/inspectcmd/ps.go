@@ -235,7 +235,7 @@ func jobTable(a *clibase.App, jobs *pb.ListJobsResponse, nodes map[string]string
 			tasks = fmt.Sprintf("%d/%d", running, all)
 			progress = jobview.FormatProgressCell(a, v, progress)
 			where += formatExpectedTime(a, v)
-			if problem := jobview.JobProblem(a, v); problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
+			if problem := v.Problem; problem != nil && job.EndReason.GetKind() != pb.EndKind_END_KIND_DIVERGED {
 				where += "; " + problem.Text
 			}
 		}

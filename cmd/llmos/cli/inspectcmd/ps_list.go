@@ -21,9 +21,7 @@ func (f *psFlags) listJobs(ctx context.Context, s *clibase.Session, req *pb.List
 	req.Newest = req.All
 	req.Stale = f.stale
 	req.Gathered = !f.output.JSON && !f.copies
-	if len(req.Label) == 0 { // an older server does not filter by label, so small pages would be slow
-		req.Limit = f.limit
-	}
+	req.Limit = f.limit
 	limit := cmp.Or(int(f.limit), defaultPSLimit)
 	if parent.GetSpec().GetArray() != nil {
 		limit = max(limit, int(parent.Copies))

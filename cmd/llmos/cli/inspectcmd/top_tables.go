@@ -38,7 +38,7 @@ func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *clibase.Table
 		} else if marked {
 			id = " " + id
 		}
-		why := jobview.JobProblem(td.a, v).GetText()
+		why := v.Problem.GetText()
 		if job.GetState() == pb.JobState_JOB_STATE_PENDING {
 			why = cmp.Or(v.WaitingReason, job.GetReason())
 		} else if v.WaitingReason != "" {

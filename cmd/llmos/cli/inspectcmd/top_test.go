@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobreport"
 	"llmos/test/harness/clitest"
 )
 
@@ -21,6 +22,7 @@ func exampleTopSnapshot() TopSnapshot {
 	train.Progress[0].Sample, train.Progress[0].TimeMs = sample(3900, 9000, 61, 80), clitest.FixedNow.UnixMilli()-40_000
 	train.Progress[1].Sample, train.Progress[1].TimeMs = sample(4000, 9100, 62, 96), clitest.FixedNow.UnixMilli()-1000
 	train.Stalls = []*pb.Stall{{Rank: 1, Step: 1, FrontStep: 120, SinceMs: clitest.FixedNow.UnixMilli() - 95_000}}
+	train.Problem = jobreport.StallProblem(train.Stalls, clitest.FixedNow.UnixMilli())
 	train.Progress[0].Sample.Disk, train.Progress[0].Sample.Network = &pb.Rate{InBytesPerS: 310 << 20, OutBytesPerS: 700}, &pb.Rate{InBytesPerS: 2 << 30, OutBytesPerS: 2 << 30}
 	train.Progress[1].Sample.Disk = &pb.Rate{}
 	jobs[1].Progress = []*pb.Progress{{Rank: 0, Sample: sample(200, 64, 0, -1)}}

@@ -27,7 +27,7 @@ import (
 // This file submits jobs from inside a task. A task has no credentials, so the CLI uses the task
 // socket that the agent provides.
 //
-// `llmos run` uses the socket's HTTP API, which agents of every release support. Other commands and
+// `llmos run` uses the socket's HTTP API. Other commands and
 // `llmos run --follow` use gRPC through the agent; see task_grpc.go.
 
 const (
@@ -118,9 +118,6 @@ func workdirDescriber(a *clibase.App, timeout time.Duration) func(context.Contex
 		defer c.CloseIdleConnections()
 		described := &pb.TaskWorkdir{}
 		err := TaskSubmitRequest{Timeout: timeout}.callAgent(ctx, c, http.MethodGet, "/v1/workdir", nil, nil, described)
-		if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
-			err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "this node's agent runs an earlier release").Hint("ask an administrator to upgrade the agent")
-		}
 		return described, err
 	}
 }

@@ -12,7 +12,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
 	"llmos/proto/util/humanize"
-	"llmos/server/jobreport"
 )
 
 // This file formats jobs as text. The functions return strings and print nothing.
@@ -201,11 +200,6 @@ func JobExitCode(job *pb.Job) int {
 		return int(job.GetExitCode())
 	}
 	return clibase.ExitFailed
-}
-
-// JobProblem returns the job's problem, or nil. Servers of earlier releases report only stalls.
-func JobProblem(a *clibase.App, v *pb.JobView) *pb.Problem {
-	return cmp.Or(v.Problem, jobreport.StallProblem(v.Stalls, a.Now().UnixMilli()))
 }
 
 // FormatStep returns text such as "step 120/400".

@@ -70,7 +70,7 @@ func (r PSRow) FormatArrayStates() string {
 		return FormatJobOutcome(job)
 	}
 	running := int(r.View.GetCopiesRunning())
-	for _, c := range r.Children { // older servers list the children instead of counting them
+	for _, c := range r.Children { // a response either lists the children or counts them
 		if s := c.GetJob().GetState(); s == pb.JobState_JOB_STATE_RUNNING || s == pb.JobState_JOB_STATE_STOPPING {
 			running++
 		}

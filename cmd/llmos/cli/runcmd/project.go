@@ -49,7 +49,7 @@ func PrepareProjectCommand(a *clibase.App) *cobra.Command {
 				return err
 			}
 			raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(spec)
-			// Released SDKs copy the last word of an input's use into a job file, where the default is "data".
+			// The SDK copies the last word of an input's use into a job file, where the default is "data".
 			a.PrintData("%s\n", strings.ReplaceAll(string(raw), `"INPUT_USE_UNSPECIFIED"`, `"INPUT_USE_DATA"`))
 			return err
 		}}

@@ -12,9 +12,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// arrayOutputsStateVersion is the first state version that accepts OutputSpec.completes.
-const arrayOutputsStateVersion = 10
-
 // linkRerunOutputs makes the outputs of spec complete those of the array that spec reruns. id is that array or
 // one of its jobs. arrayFlag is the value of --array.
 func linkRerunOutputs(ctx context.Context, s *clibase.Session, id, arrayFlag string, spec *pb.JobSpec) error {
@@ -23,10 +20,6 @@ func linkRerunOutputs(ctx context.Context, s *clibase.Session, id, arrayFlag str
 		out.Completes = ""
 	}
 	if spec.Array == nil || jobview.IsSweep(spec) || len(outputs) == 0 {
-		return nil
-	}
-	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: true})
-	if err == nil && status.StateVersion < arrayOutputsStateVersion {
 		return nil
 	}
 	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: id})

@@ -19,11 +19,6 @@ import (
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
 // --follow is set.
 func submitAll(ctx context.Context, a *clibase.App, s *clibase.Session, r *RunFlags, b *jobsubmit.Submission) error {
-	if slices.ContainsFunc(b.Specs, jobview.IsSweep) {
-		if err := checkServerSupportsSweeps(ctx, s, r); err != nil {
-			return err
-		}
-	}
 	r.RequestID = cmp.Or(r.RequestID, clibase.NewRequestID())
 	jobs := &submit.Batcher{Specs: b.Specs, Dependencies: b.Dependencies, RequestID: r.RequestID, InTask: s.TaskSocket != "", Digests: b.Digests}
 	var ids []string // "" for a rejected job
@@ -135,15 +130,4 @@ func appendSubmittedIDsToError(err error, ids []string) error {
 	f := fault.From(err)
 	f.Fault.Message += fmt.Sprintf("; these jobs were already submitted: %s", clibase.JoinWithAnd(ids))
 	return f
-}
-
-// checkServerSupportsSweeps returns an error if a server of an earlier release answers. That server
-// would run a sweep as an array without parameters. It also lacks ListRuns, which is a conflict.
-func checkServerSupportsSweeps(ctx context.Context, s *clibase.Session, r *RunFlags) error {
-	ctx, cancel := context.WithTimeout(ctx, r.Conn.Timeout)
-	defer cancel()
-	if _, err := s.ListRuns(ctx, &pb.ListRunsRequest{}); fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
-		return err
-	}
-	return nil
 }

@@ -161,23 +161,19 @@ func stopSelectedJobs(ctx context.Context, a *clibase.App, s *clibase.Session, f
 // selectJobsToStop returns the IDs of the jobs that --label and --user select.
 func selectJobsToStop(ctx context.Context, a *clibase.App, s *clibase.Session, f *stopFlags) ([]string, error) {
 	req := &pb.ListJobsRequest{Label: f.labels, User: f.user, StoredOnly: true, Brief: true}
+	if req.User == "" {
+		callCtx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
+		defer cancel()
+		caller, err := a.CallerID(callCtx, s)
+		if err != nil {
+			return nil, err
+		}
+		req.User = caller
+	}
 	jobs, err := client.AllJobs(ctx, s.ListJobsWithin(f.conn.Timeout), req)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
-	defer cancel()
-	// The CLI checks the owner too, because an older server may ignore the user filter.
-	owner := f.user
-	isOwned := func(v *pb.JobView) bool { return v.GetJob().GetUser() == owner }
-	if owner == "" {
-		if owner, err = a.CallerID(ctx, s); err != nil {
-			return nil, err
-		}
-	} else if !slices.ContainsFunc(jobs, isOwned) { // --user is a name
-		clibase.ReplaceUserIDs(ctx, s, jobs, func(v *pb.JobView) *string { return &v.Job.User })
-	}
-	jobs = slices.DeleteFunc(jobs, func(v *pb.JobView) bool { return !isOwned(v) })
 	return JobIDsInStopOrder(jobs), nil
 }
 

@@ -191,7 +191,7 @@ func deployServiceRevision(ctx context.Context, a *clibase.App, s *clibase.Sessi
 		return b.AddErrorLocation(err, 0)
 	}
 	if o.stopFirst || gap != nil {
-		err = serviceupdate.AcceptDowntime(ctx, s, resp, gap)
+		err = serviceupdate.AcceptDowntime(ctx, s, resp)
 	}
 	a.PrintWarnings(resp.Warnings)
 	out := ServiceEndpoints{JobID: resp.JobId, Revision: resp.Revision}

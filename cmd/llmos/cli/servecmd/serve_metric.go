@@ -15,7 +15,7 @@ const (
 )
 
 // isScaleMetricMissing waits for the first metrics of a ready service, and reports whether they lack the
-// metric on which the service scales. Without an answer, for example from an older server, it returns false.
+// metric on which the service scales. It returns false if a request fails.
 func isScaleMetricMissing(ctx context.Context, s *clibase.Session, jobID string) bool {
 	ctx, cancel := context.WithTimeout(ctx, scaleMetricTimeout)
 	defer cancel()
