@@ -32,7 +32,8 @@ type checkpointPullFlags struct {
 func checkpointsPullCommand(a *clibase.App) *cobra.Command {
 	var o checkpointPullFlags
 	cmd := &cobra.Command{
-		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine", Args: clibase.RequireArgCount(1, 2, "a job and an optional directory"),
+		Use: "pull JOB[@STEP] [DIR]", Short: "Download a checkpoint to this machine",
+		Args: clibase.RequireArgCount(1, 2, "a job and an optional directory"),
 		Long: `Download a checkpoint into the directory DIR, or into the current directory if you omit DIR. Without
 @STEP, the command downloads the newest checkpoint that is on disk. The result has the shards of all
 ranks. If each rank saved a checkpoint of its own, each rank's part goes into a subdirectory such as
