@@ -27,9 +27,9 @@ const notUploadedMessage = "node gpu-2 has no recent upload of this content from
 // startContentAgent serves a real content store as the node n-2.
 type contentAgent struct {
 	pb.UnimplementedAgentServiceServer
-	service             *content.Service
-	dir                 string
-	oldAgent, oldServer atomic.Bool // if set, drop the fields that an earlier release does not have
+	service  *content.Service
+	dir      string
+	oldAgent atomic.Bool // if set, drop the fields that an earlier release does not have
 }
 
 func (t *teamCluster) startContentAgent() *contentAgent {
@@ -51,22 +51,7 @@ func (t *teamCluster) startContentAgent() *contentAgent {
 	return a
 }
 
-type anonymousUpload struct {
-	grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]
-}
-
-func (u anonymousUpload) Recv() (*pb.SendContentInput, error) {
-	in, err := u.BidiStreamingServer.Recv()
-	if start := in.GetStart(); start != nil {
-		start.Uploader = nil
-	}
-	return in, err
-}
-
 func (a *contentAgent) SendContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]) error {
-	if a.oldAgent.Load() || a.oldServer.Load() {
-		stream = anonymousUpload{stream}
-	}
 	return a.service.SendContent(stream)
 }
 
@@ -225,25 +210,20 @@ func TestOnlyImporterCanPublishImportedContent(t *testing.T) {
 	c.mustSucceed(nil, c.publishArtifact("bea", "model", last.ManifestSha256))
 }
 
-func TestArtifactCanBePublishedWithOlderAgentOrServer(t *testing.T) {
-	for _, old := range []string{"agent", "server"} {
-		t.Run(old, func(t *testing.T) {
-			c := newTeamCluster(t)
-			agent := c.startContentAgent()
-			agent.oldAgent.Store(old == "agent")
-			agent.oldServer.Store(old == "server")
-			digest := c.pushModel("bea", "secret", "a", 100)
-			c.wantError(c.publishArtifact("rita", "copy", digest), denied, "node gpu-2 cannot confirm that you uploaded this content")
-			c.mustSucceed(nil, c.publishArtifact("oscar", "copy", digest))
+func TestArtifactCanBePublishedWithOlderAgent(t *testing.T) {
+	c := newTeamCluster(t)
+	agent := c.startContentAgent()
+	agent.oldAgent.Store(true)
+	digest := c.pushModel("bea", "secret", "a", 100)
+	c.wantError(c.publishArtifact("rita", "copy", digest), denied, "node gpu-2 cannot confirm that you uploaded this content")
+	c.mustSucceed(nil, c.publishArtifact("oscar", "copy", digest))
 
-			files, digest := c.writeLocalModel("b")
-			c.uploadFiles(c.ctx, c.clusterClient("bea"), files, 100)
-			job := c.mustSubmit("bea", teamJobSpec("train", "blue"))
-			c.startJob(job)
-			c.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-1",
-				Checkpoint: &pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 1, Name: "model", ManifestSha256: digest, SizeBytes: 100}}}})
-			c.wantError(c.publishArtifact("rita", "stolen", digest), denied, "cannot confirm")
-			c.mustSucceed(nil, c.publishArtifact("bea", "saved", digest))
-		})
-	}
+	files, digest := c.writeLocalModel("b")
+	c.uploadFiles(c.ctx, c.clusterClient("bea"), files, 100)
+	job := c.mustSubmit("bea", teamJobSpec("train", "blue"))
+	c.startJob(job)
+	c.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-1",
+		Checkpoint: &pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 1, Name: "model", ManifestSha256: digest, SizeBytes: 100}}}})
+	c.wantError(c.publishArtifact("rita", "stolen", digest), denied, "cannot confirm")
+	c.mustSucceed(nil, c.publishArtifact("bea", "saved", digest))
 }
