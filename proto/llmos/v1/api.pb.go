@@ -1429,7 +1429,7 @@ func (x *ListJobsRequest) GetOmitNested() bool {
 }
 
 // SlurmJobFilter selects jobs by the options of squeue, sacct and scancel. A job must match one entry
-// of each list that is not empty. Servers before state version 10 ignore the filter.
+// of each list that is not empty.
 type SlurmJobFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Names or IDs of the Unix accounts that submitted the jobs, or of the users who own the jobs.
@@ -2626,7 +2626,7 @@ type QueueView struct {
 	PastUsage float64 `protobuf:"fixed64,8,opt,name=past_usage,json=pastUsage,proto3" json:"past_usage,omitempty"`
 	// Current usage for each of the queue's limits. The nominal field contains the allocated amount.
 	Used []*QuotaLimit `protobuf:"bytes,9,rep,name=used,proto3" json:"used,omitempty"`
-	// The restrictions in effect for the queue's jobs. Unset if the server predates this field.
+	// The restrictions in effect for the queue's jobs.
 	Effective     *EffectiveQueueRules `protobuf:"bytes,1200,opt,name=effective,proto3" json:"effective,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5966,7 +5966,7 @@ func (x *ListNodesRequest) GetSlurm() *SlurmNodeFilter {
 }
 
 // SlurmNodeFilter selects nodes by the options of sinfo. A node must match one entry of each list
-// that is not empty. Servers before state version 10 ignore the filter.
+// that is not empty.
 type SlurmNodeFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Names or IDs. Unknown nodes are omitted.
@@ -6543,8 +6543,7 @@ type ServerStatus struct {
 	Leader       bool                   `protobuf:"varint,4,opt,name=leader,proto3" json:"leader,omitempty"`
 	Reachable    bool                   `protobuf:"varint,5,opt,name=reachable,proto3" json:"reachable,omitempty"`
 	AppliedIndex uint64                 `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// Version of the server's llmos binary. Empty if the server has not responded or predates this
-	// field.
+	// Version of the server's llmos binary. Empty if the server has not responded.
 	Version string `protobuf:"bytes,70,opt,name=version,proto3" json:"version,omitempty"`
 	// Newest state version that the server's binary supports. 0 if the server has not responded.
 	StateVersionKnown uint32 `protobuf:"varint,71,opt,name=state_version_known,json=stateVersionKnown,proto3" json:"state_version_known,omitempty"`
@@ -6730,15 +6729,13 @@ type ClusterStatus struct {
 	InvariantFault string `protobuf:"bytes,19,opt,name=invariant_fault,json=invariantFault,proto3" json:"invariant_fault,omitempty"`
 	// Version of the replicated state's format on the responding server.
 	StateVersion uint32 `protobuf:"varint,71,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
-	// Newest state version that the responding server's binary supports. 0 if the binary predates
-	// this field.
+	// Newest state version that the responding server's binary supports.
 	StateVersionKnown uint32 `protobuf:"varint,72,opt,name=state_version_known,json=stateVersionKnown,proto3" json:"state_version_known,omitempty"`
 	// How long the responding server has supported state_version_known, in milliseconds.
 	StateVersionKnownForMs int64 `protobuf:"varint,73,opt,name=state_version_known_for_ms,json=stateVersionKnownForMs,proto3" json:"state_version_known_for_ms,omitempty"`
 	// True if the responding server is holding the cluster at the current state version.
 	UpgradeHeld bool `protobuf:"varint,74,opt,name=upgrade_held,json=upgradeHeld,proto3" json:"upgrade_held,omitempty"`
-	// Protocol version that the responding server uses with agents and clients. 0 if the binary
-	// predates this field.
+	// Protocol version that the responding server uses with agents and clients.
 	Protocol uint32 `protobuf:"varint,75,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Progress of the state version upgrade. Set only by the leader.
 	Upgrade *Upgrade `protobuf:"bytes,76,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
@@ -6754,7 +6751,7 @@ type ClusterStatus struct {
 	// The most recent events that concern no job or node, oldest first. Set only if the request sets
 	// events.
 	Events []*Event `protobuf:"bytes,110,rep,name=events,proto3" json:"events,omitempty"`
-	// Wall clock of the responding server, in Unix milliseconds. 0 if the binary predates this field.
+	// Wall clock of the responding server, in Unix milliseconds.
 	ClockMs int64 `protobuf:"varint,342,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	// How far the leader's clock is ahead of most other members' clocks, in milliseconds. Negative if
 	// the leader's clock is behind, and 0 if the clocks agree. Set only by the leader.

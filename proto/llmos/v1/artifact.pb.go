@@ -2616,7 +2616,7 @@ type SendContentStart struct {
 	NodeId         string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	ManifestSha256 []byte                 `protobuf:"bytes,2,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	ManifestBytes  int64                  `protobuf:"varint,3,opt,name=manifest_bytes,json=manifestBytes,proto3" json:"manifest_bytes,omitempty"`
-	// Set by the server, which discards the client's value. Servers of earlier releases omit it.
+	// Set by the server, which discards the client's value.
 	Uploader *ContentUploader `protobuf:"bytes,940,opt,name=uploader,proto3" json:"uploader,omitempty"`
 	// Requests a DirectOffer for the upload.
 	Direct        bool `protobuf:"varint,941,opt,name=direct,proto3" json:"direct,omitempty"`
@@ -3096,7 +3096,6 @@ type ContentStat struct {
 	SizeBytes int64                  `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Files     int32                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"`
 	// True if the node confirms that StatContentRequest.uploader_id uploaded or imported the content.
-	// False if the agent, or the server that relayed the upload, runs an earlier release.
 	UploaderVerified bool `protobuf:"varint,940,opt,name=uploader_verified,json=uploaderVerified,proto3" json:"uploader_verified,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -3238,7 +3237,7 @@ type ReadContentRequest struct {
 	// Send the manifest before the chunks.
 	Manifest bool           `protobuf:"varint,5,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	Chunks   *ContentRanges `protobuf:"bytes,6,opt,name=chunks,proto3" json:"chunks,omitempty"`
-	// Send a checksum and a size for each file. Older versions of llmos ignore this field.
+	// Send a checksum and a size for each file.
 	Files bool `protobuf:"varint,7,opt,name=files,proto3" json:"files,omitempty"`
 	// In a request to a server: read the checkpoint of this job that has the digest manifest_sha256,
 	// instead of an artifact.
@@ -3683,8 +3682,7 @@ type FetchProgress struct {
 	Source string `protobuf:"bytes,970,opt,name=source,proto3" json:"source,omitempty"`
 	// With resolve_only, the first file of a model whose weights are in the GGUF format.
 	GgufFile string `protobuf:"bytes,971,opt,name=gguf_file,json=ggufFile,proto3" json:"gguf_file,omitempty"`
-	// For an hf URL, set together with source. An agent of an earlier release does not set the field,
-	// and may omit model files that are not duplicates.
+	// For an hf URL, set together with source.
 	HubSelection  *HubSelection `protobuf:"bytes,972,opt,name=hub_selection,json=hubSelection,proto3" json:"hub_selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

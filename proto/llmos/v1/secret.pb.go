@@ -196,8 +196,7 @@ func (x *ChangeSecrets) GetUser() string {
 
 type SetSecretRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "~" selects the caller's personal secrets. No queue can have that name, so a server without
-	// personal secrets rejects the request.
+	// "~" selects the caller's personal secrets. No queue can have that name.
 	Queue         string `protobuf:"bytes,480,opt,name=queue,proto3" json:"queue,omitempty"`
 	Name          string `protobuf:"bytes,481,opt,name=name,proto3" json:"name,omitempty"`
 	Value         []byte `protobuf:"bytes,482,opt,name=value,proto3" json:"value,omitempty"`

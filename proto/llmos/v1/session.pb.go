@@ -421,16 +421,13 @@ type Hello struct {
 	// Random tag that distinguishes generations with the same number, such as two restores of the
 	// same backup.
 	GenerationTag string `protobuf:"bytes,291,opt,name=generation_tag,json=generationTag,proto3" json:"generation_tag,omitempty"`
-	// True if the agent supports Desired.continues.
-	AcceptsDesiredParts bool `protobuf:"varint,940,opt,name=accepts_desired_parts,json=acceptsDesiredParts,proto3" json:"accepts_desired_parts,omitempty"`
-	// True if the agent supports Holdings.partial.
+	// The accepts fields are always true. Only servers of release 0.10.0 need them.
+	AcceptsDesiredParts    bool `protobuf:"varint,940,opt,name=accepts_desired_parts,json=acceptsDesiredParts,proto3" json:"accepts_desired_parts,omitempty"`
 	AcceptsPartialHoldings bool `protobuf:"varint,2500,opt,name=accepts_partial_holdings,json=acceptsPartialHoldings,proto3" json:"accepts_partial_holdings,omitempty"`
-	// True if the agent supports Assignment.peer_hosts.
-	AcceptsPeerHosts bool `protobuf:"varint,2850,opt,name=accepts_peer_hosts,json=acceptsPeerHosts,proto3" json:"accepts_peer_hosts,omitempty"`
-	// True if the agent supports NetworkProbe.
-	AcceptsNetworkProbes bool `protobuf:"varint,3520,opt,name=accepts_network_probes,json=acceptsNetworkProbes,proto3" json:"accepts_network_probes,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	AcceptsPeerHosts       bool `protobuf:"varint,2850,opt,name=accepts_peer_hosts,json=acceptsPeerHosts,proto3" json:"accepts_peer_hosts,omitempty"`
+	AcceptsNetworkProbes   bool `protobuf:"varint,3520,opt,name=accepts_network_probes,json=acceptsNetworkProbes,proto3" json:"accepts_network_probes,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -1435,7 +1432,7 @@ type Desired struct {
 	// assignment.
 	Strays []string `protobuf:"bytes,290,rep,name=strays,proto3" json:"strays,omitempty"`
 	// If true, the next Desired message continues this one. The agent concatenates the lists of all
-	// parts, and applies nothing before the last part. See Hello.accepts_desired_parts.
+	// parts, and applies nothing before the last part.
 	Continues     bool `protobuf:"varint,940,opt,name=continues,proto3" json:"continues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1625,7 +1622,7 @@ type Holdings struct {
 	// One entry for each gang on the node that has a recovery point in its current attempt.
 	TreeRetention []*TreeRetention `protobuf:"bytes,1100,rep,name=tree_retention,json=treeRetention,proto3" json:"tree_retention,omitempty"`
 	// If true, holdings has only the entries that are new or have changed since the session's previous
-	// list. tree_retention is always complete. See Hello.accepts_partial_holdings.
+	// list. tree_retention is always complete.
 	Partial bool `protobuf:"varint,2500,opt,name=partial,proto3" json:"partial,omitempty"`
 	// With partial: the entries to remove. Each has only the fields that identify the content.
 	Removed       []*Checkpoint `protobuf:"bytes,2501,rep,name=removed,proto3" json:"removed,omitempty"`
@@ -1907,13 +1904,11 @@ type Assignment struct {
 	// For a hot spare: ID of the job whose next attempt the task's processes wait for. Empty for
 	// other tasks.
 	SpareOf string `protobuf:"bytes,832,opt,name=spare_of,json=spareOf,proto3" json:"spare_of,omitempty"`
-	// Privileges of the job's owner on the node. Older servers leave the field unset, which means
-	// that both flags are false.
+	// Privileges of the job's owner on the node.
 	Standing *Standing `protobuf:"bytes,523,opt,name=standing,proto3" json:"standing,omitempty"`
-	// If true, the servers record Checkpoint.revision. If false, another save of a step replaces the
-	// earlier save.
+	// True if checkpoint is set. Only agents of release 0.10.0 read the field.
 	CheckpointRevisions bool `protobuf:"varint,900,opt,name=checkpoint_revisions,json=checkpointRevisions,proto3" json:"checkpoint_revisions,omitempty"`
-	// If true, the servers understand TreeSave.restored and CheckpointTree.restored_entry.
+	// True if checkpoint is set. Agents reject an assignment that has checkpoint without this field.
 	RestoredSaves bool `protobuf:"varint,2800,opt,name=restored_saves,json=restoredSaves,proto3" json:"restored_saves,omitempty"`
 	// The nearest queue with Queue.isolated, among the job's queue and its ancestors. Tasks on a host
 	// can connect to each other only if they have the same value. Empty if no such queue exists.
@@ -1942,14 +1937,14 @@ type Assignment struct {
 	JobSubmittedMs int64 `protobuf:"varint,2360,opt,name=job_submitted_ms,json=jobSubmittedMs,proto3" json:"job_submitted_ms,omitempty"`
 	// The written files only stay on the node.
 	TooManyArtifacts bool `protobuf:"varint,2361,opt,name=too_many_artifacts,json=tooManyArtifacts,proto3" json:"too_many_artifacts,omitempty"`
-	// Every node with a shared directory can find a job's directory in the subdirectory .llmos-jobs.
+	// Allows a job's directory in the subdirectory .llmos-jobs. Only agents of release 0.10.0 read the field.
 	NestsJobDir bool         `protobuf:"varint,2400,opt,name=nests_job_dir,json=nestsJobDir,proto3" json:"nests_job_dir,omitempty"`
 	AutoMetrics AutoMetrics  `protobuf:"varint,2420,opt,name=auto_metrics,json=autoMetrics,proto3,enum=llmos.v1.AutoMetrics" json:"auto_metrics,omitempty"`
 	Hooks       *HookContext `protobuf:"bytes,1902,opt,name=hooks,proto3" json:"hooks,omitempty"` // Set if the node has a prolog or an epilog.
 	// If set, the assignment lacks the fields of a GangList. The agent must add them before it starts the
-	// task. Only agents with protocol version 3 or later receive such an assignment.
+	// task.
 	GangList *GangListRef `protobuf:"bytes,2500,opt,name=gang_list,json=gangList,proto3" json:"gang_list,omitempty"`
-	// Set if network limits access and the agent supports the field. The leader sends the assignment again
+	// Set if network limits access. The leader sends the assignment again
 	// when the value changes.
 	PeerHosts    *PeerHosts        `protobuf:"bytes,2850,opt,name=peer_hosts,json=peerHosts,proto3" json:"peer_hosts,omitempty"`
 	ArrayOutputs []*ArrayOutput    `protobuf:"bytes,3000,rep,name=array_outputs,json=arrayOutputs,proto3" json:"array_outputs,omitempty"` // For the inputs with a layout.
@@ -4703,11 +4698,10 @@ type ReadLogsRequest struct {
 	// In requests to a server: the minimum state index that the server must have applied. 0 accepts
 	// any state.
 	Index uint64 `protobuf:"varint,11,opt,name=index,proto3" json:"index,omitempty"`
-	// In requests to an agent: return only the lines in which the task reports progress. Older agents
-	// ignore this field and return all lines.
+	// In requests to an agent: return only the lines in which the task reports progress.
 	Progress bool `protobuf:"varint,12,opt,name=progress,proto3" json:"progress,omitempty"`
 	// Start with the line that was being written at this time, in Unix milliseconds. Ignored if
-	// offset or tail_lines is set. Older agents ignore this field and return all lines.
+	// offset or tail_lines is set.
 	SinceMs       int64 `protobuf:"varint,13,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

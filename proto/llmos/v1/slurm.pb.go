@@ -419,7 +419,7 @@ type SlurmAllocation struct {
 	ArrayIndex    int32                  `protobuf:"varint,8,opt,name=array_index,json=arrayIndex,proto3" json:"array_index,omitempty"`
 	ArrayIndices  string                 `protobuf:"bytes,9,opt,name=array_indices,json=arrayIndices,proto3" json:"array_indices,omitempty"` // All indices of the array, as in ArraySpec.indices.
 	TimeLimitMs   int64                  `protobuf:"varint,10,opt,name=time_limit_ms,json=timeLimitMs,proto3" json:"time_limit_ms,omitempty"`
-	GraceMs       int64                  `protobuf:"varint,20,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"` // Time between SIGTERM and SIGKILL. 0 from a server that predates state version 9.
+	GraceMs       int64                  `protobuf:"varint,20,opt,name=grace_ms,json=graceMs,proto3" json:"grace_ms,omitempty"` // Time between SIGTERM and SIGKILL.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -202,9 +202,9 @@ type BulkHello struct {
 	AcceptsStripes bool `protobuf:"varint,5,opt,name=accepts_stripes,json=acceptsStripes,proto3" json:"accepts_stripes,omitempty"`
 	// If true, this is such an additional connection.
 	Stripe bool `protobuf:"varint,6,opt,name=stripe,proto3" json:"stripe,omitempty"`
-	// If true, the receiver supports authenticated control frames, such as chunk requests.
+	// Must be true: the receiver authenticates its control frames, such as chunk requests.
 	ControlTags bool `protobuf:"varint,7,opt,name=control_tags,json=controlTags,proto3" json:"control_tags,omitempty"`
-	// If true, the receiver can decode deltas that list only the changed elements.
+	// Must be true with base_sha256: the receiver can decode deltas that list only the changed elements.
 	SparseDeltas  bool `protobuf:"varint,8,opt,name=sparse_deltas,json=sparseDeltas,proto3" json:"sparse_deltas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -303,8 +303,7 @@ type BulkWelcome struct {
 	Base          bool                   `protobuf:"varint,2,opt,name=base,proto3" json:"base,omitempty"` // True if the source also stores the base and may send deltas.
 	// Further IP addresses of the source, at which additional connections can reach the same port.
 	StripeIps []string `protobuf:"bytes,3,rep,name=stripe_ips,json=stripeIps,proto3" json:"stripe_ips,omitempty"`
-	// If true, both nodes must authenticate every control frame. The source sets the field only if
-	// BulkHello.control_tags is true.
+	// Must be true: the source authenticates its control frames.
 	ControlTags   bool `protobuf:"varint,4,opt,name=control_tags,json=controlTags,proto3" json:"control_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

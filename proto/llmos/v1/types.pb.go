@@ -5716,7 +5716,7 @@ type Task struct {
 	// The task's interfaces, problem and RDMA settings, if they differ from those of Node.task_network.
 	Network *TaskNetwork `protobuf:"bytes,2804,opt,name=network,proto3" json:"network,omitempty"`
 	// The task's program ended with a nonzero status. If false, a nonzero exit_code was set by llmos,
-	// or was reported by an agent of an earlier release.
+	// or the record is from before state version 7.
 	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6165,8 +6165,7 @@ type Node struct {
 	// Host address at which tasks on other nodes reach this node's tasks. Empty means the host in
 	// addr.
 	RanksHost string `protobuf:"bytes,271,opt,name=ranks_host,json=ranksHost,proto3" json:"ranks_host,omitempty"`
-	// If true, tasks on this node have no directory that is shared with other nodes. Older agents do
-	// not report this field.
+	// If true, tasks on this node have no directory that is shared with other nodes.
 	NoSharedFolder bool `protobuf:"varint,280,opt,name=no_shared_folder,json=noSharedFolder,proto3" json:"no_shared_folder,omitempty"`
 	// Ports in the node's range on which processes outside any task listen, in ascending order.
 	PortsTaken []int32 `protobuf:"varint,281,rep,packed,name=ports_taken,json=portsTaken,proto3" json:"ports_taken,omitempty"`
@@ -6185,8 +6184,7 @@ type Node struct {
 	// Identity of the agent's data directory, made of the file system and inode number. A copy of the
 	// directory has a different identity.
 	Folder string `protobuf:"bytes,356,opt,name=folder,proto3" json:"folder,omitempty"`
-	// OS user that runs the tasks that specify no user. Empty for older agents, which do not report
-	// this field.
+	// OS user that runs the tasks that specify no user.
 	TaskUser string `protobuf:"bytes,420,opt,name=task_user,json=taskUser,proto3" json:"task_user,omitempty"`
 	// Revision of the cluster's KeyRing that the agent has loaded.
 	KeysRevision uint64 `protobuf:"varint,441,opt,name=keys_revision,json=keysRevision,proto3" json:"keys_revision,omitempty"`
@@ -6195,8 +6193,7 @@ type Node struct {
 	// Whether the node can run the tasks of an isolated queue. See Queue.isolated.
 	IsolatesQueues bool `protobuf:"varint,930,opt,name=isolates_queues,json=isolatesQueues,proto3" json:"isolates_queues,omitempty"`
 	// CPU architecture, Linux distribution and Python version, such as amd64-debian-12-python3.11.
-	// Nodes with the same value can share a built environment. Empty if the agent is too old to run
-	// uploaded code.
+	// Nodes with the same value can share a built environment.
 	TaskPlatform string `protobuf:"bytes,960,opt,name=task_platform,json=taskPlatform,proto3" json:"task_platform,omitempty"`
 	// Set by the agent while the host is about to shut down. The node is drained meanwhile.
 	Departure *Departure `protobuf:"bytes,1000,opt,name=departure,proto3" json:"departure,omitempty"`
@@ -6207,7 +6204,7 @@ type Node struct {
 	// If set, the node serves only these queues and their descendants. The servers copy the list from
 	// the node's join token, and ignore the value that the agent reports.
 	Queues []string `protobuf:"bytes,1101,rep,name=queues,proto3" json:"queues,omitempty"`
-	// What the node's task sandbox enforces. Unset if the agent is too old to report it.
+	// What the node's task sandbox enforces.
 	Sandbox *NodeSandbox `protobuf:"bytes,1200,opt,name=sandbox,proto3" json:"sandbox,omitempty"`
 	// True if addr is not an address of the agent itself, as with a port mapping or a NAT router. The
 	// other ports of that host may belong to other machines.
@@ -6219,10 +6216,10 @@ type Node struct {
 	CanReboot   bool         `protobuf:"varint,1901,opt,name=can_reboot,json=canReboot,proto3" json:"can_reboot,omitempty"` // Whether the agent has a reboot program.
 	// Name of the last rolling maintenance that finished on the node. Set by the servers.
 	LastMaintenance string `protobuf:"bytes,1902,opt,name=last_maintenance,json=lastMaintenance,proto3" json:"last_maintenance,omitempty"`
-	// Data that exists only on the node. Unset if the agent is too old to report such data.
+	// Data that exists only on the node.
 	LocalData *LocalData `protobuf:"bytes,2100,opt,name=local_data,json=localData,proto3" json:"local_data,omitempty"`
 	// All current hook failures, with at most one for each job. hook_failure is the one that decides
-	// whether the node is drained. Empty if the agent predates state version 9.
+	// whether the node is drained.
 	HookFailures  []*HookFailure `protobuf:"bytes,1913,rep,name=hook_failures,json=hookFailures,proto3" json:"hook_failures,omitempty"`
 	HasTaskHooks  bool           `protobuf:"varint,1914,opt,name=has_task_hooks,json=hasTaskHooks,proto3" json:"has_task_hooks,omitempty"` // Whether the agent has a prolog or an epilog.
 	PrologHistory *PrologHistory `protobuf:"bytes,1915,opt,name=prolog_history,json=prologHistory,proto3" json:"prolog_history,omitempty"` // Set by the servers after a failed prolog.
