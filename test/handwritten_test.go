@@ -10,7 +10,7 @@ import (
 var filesAllowedToOpen = map[string]string{
 	"cmd/llmos/submit/python_env.go":                     "scripts of conda's environments",
 	"cmd/llmos/credentials/clientdir.go":                 "client.json, which llmos login writes",
-	"cmd/llmos/project/ignore.go":                        "files that git and pip define; proto/util/textfile decodes them, and other encodings are used byte by byte, as git does",
+	"cmd/llmos/project/ignore.go":                        "git's files, which can have any encoding, and others that textfile decodes",
 	"cmd/llmos/credentials/contexts.go":                  "context.json and current-context, which llmos login and llmos context write",
 	"cmd/llmos/daemon/daemonutil/program_pages_linux.go": "/proc/self/smaps, which the kernel writes",
 	"cmd/llmos/daemon/daemonutil/hide_tokens_linux.go":   "/proc/self/stat, which the kernel writes",

@@ -137,8 +137,11 @@ func ParseOverrides(ctx context.Context, spec string) (Table, error) {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			return Table{}, overrideError(0, "the file %q does not exist", spec)
-		case errors.As(err, &faultErr):
-			return Table{}, overrideError(int(faultErr.Fault.Line), "%s: %s", spec, faultErr.Fault.Message)
+		case errors.As(err, &faultErr) && faultErr.Fault.Line > 0:
+			f := faultErr.Fault
+			return Table{}, fault.New(f.Kind, "%s:%d: %s", spec, f.Line, f.Message).At("xid-actions", int(f.Line)).Hint("%s", f.Hint)
+		case faultErr != nil:
+			return Table{}, overrideError(0, "%s: %s", spec, faultErr.Fault.Message)
 		case err != nil:
 			return Table{}, overrideError(0, "cannot read the XID actions: %w", err)
 		}

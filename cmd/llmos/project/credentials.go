@@ -8,6 +8,10 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
+	"llmos/proto/util/textfile"
 	"llmos/transport"
 )
 
@@ -73,8 +77,8 @@ func mayContainCredential(name string, size int64) bool {
 // containsCredential reports whether data, the content of the file name, has a private key or one
 // of llmos's own secrets.
 func containsCredential(name string, data []byte) bool {
-	if isUTF16(data) { // PowerShell saves redirected output as UTF-16
-		data = []byte(decodeText(data))
+	if textfile.IsUTF16(data) { // PowerShell saves redirected output as UTF-16
+		data, _, _ = transform.Bytes(unicode.BOMOverride(transform.Nop), data) // a damaged file can still hold a key
 	}
 	return slices.Contains(keyFileExtensions, path.Ext(name)) && bytes.Contains(data, []byte("PRIVATE KEY-----")) ||
 		(bytes.Contains(data, []byte("sk-llmos-")) || bytes.Contains(data, []byte("llmos1."))) && ownSecret.Match(data) ||

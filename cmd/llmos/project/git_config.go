@@ -55,9 +55,15 @@ func readGitConfig(root string) *gitConfig {
 	return c
 }
 
+// readGitFile returns the content of one of git's own files, which can have any encoding.
+func readGitFile(file string) (string, error) {
+	data, err := readStart(file, maxGitConfigBytes)
+	return strings.ReplaceAll(strings.TrimPrefix(string(data), "\ufeff"), "\r\n", "\n"), err
+}
+
 // readPathFile returns the path that follows prefix in file, or "".
 func readPathFile(file, prefix string) string {
-	text, _ := readText(file, maxGitConfigBytes)
+	text, _ := readGitFile(file)
 	target, ok := strings.CutPrefix(strings.TrimRight(text, "\n"), prefix)
 	if !ok || target == "" {
 		return ""
@@ -84,7 +90,7 @@ func (c *gitConfig) readFile(file string) {
 	if c.filesRead++; c.filesRead > maxGitConfigFiles {
 		return
 	}
-	text, _ := readText(file, maxGitConfigBytes)
+	text, _ := readGitFile(file)
 	var section, subsection string
 	for text = strings.TrimSpace(text); text != ""; text = strings.TrimSpace(text) {
 		if text[0] == '[' {
@@ -125,7 +131,7 @@ func (c *gitConfig) meetsCondition(condition, file string) bool {
 			glob = "**/" + glob
 		}
 	case "onbranch":
-		head, _ := readText(filepath.Join(c.gitDir, "HEAD"), maxGitConfigBytes)
+		head, _ := readGitFile(filepath.Join(c.gitDir, "HEAD"))
 		subject = strings.TrimPrefix(strings.TrimSpace(head), "ref: refs/heads/")
 	default:
 		return false

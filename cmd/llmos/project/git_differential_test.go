@@ -179,6 +179,7 @@ func TestIgnoreFilesOfParentsApplyAsInGit(t *testing.T) {
 				text += strings.TrimLeft(g.randomIgnorePattern(dir), "!") + "\n"
 			}
 			text = strings.ReplaceAll(text, "\r", "?") // unlike git, llmos accepts CR as a line ending
+			text = strings.ToValidUTF8(text, "?")      // unlike git, llmos rejects an invalid byte
 			writeTree(t, filepath.Join(g.dir, dir), IgnoreFile, text)
 			fmt.Fprintf(&g.log, "%q: %q\n", dir, text)
 		}

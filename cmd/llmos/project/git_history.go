@@ -112,7 +112,7 @@ func copyTrackedLink(top, name string, dest *os.Root) error {
 // copySubmoduleLinks skips a submodule whose repository is not in the .git directory of top.
 func copySubmoduleLinks(ctx context.Context, top, name string, dest *os.Root) error {
 	gitFile := filepath.Join(name, ".git")
-	content, err := readText(filepath.Join(top, gitFile), maxGitConfigBytes)
+	content, err := readGitFile(filepath.Join(top, gitFile))
 	if err != nil || !isSelfContained(filepath.Join(top, ".git")) {
 		return nil
 	}

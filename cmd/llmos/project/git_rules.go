@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"golang.org/x/text/unicode/norm"
+
+	"llmos/proto/util/textfile"
 )
 
 // gitRules decides which entries of one directory git ignores.
@@ -97,12 +99,15 @@ func (s *selector) addGitignore(r *gitRules, dir string) {
 func (s *selector) readGitPatterns(file string, r *gitRules) []pattern {
 	data := s.readIgnoreFile(file)
 	text := string(data)
-	if isUTF16(data) {
-		if r.files != nil {
-			s.warn("%s has no effect, because git cannot read UTF-16; save the file as UTF-8", file)
-			return nil
-		}
-		text = decodeText(data)
+	decoded, err := decodeText(file, data)
+	switch isUTF16 := textfile.IsUTF16(data); {
+	case isUTF16 && r.files != nil:
+		s.warn("%s has no effect, because git cannot read UTF-16; save the file as UTF-8", file)
+		return nil
+	case isUTF16:
+		text, s.err = decoded, cmp.Or(s.err, err)
+	case err != nil: // git accepts any bytes
+		s.warn("git's patterns may not match: %v", err)
 	}
 	if line := strings.TrimRight(text, "\r\n"); !strings.Contains(line, "\n") && strings.Contains(strings.ReplaceAll(line, "[\r]", ""), "\r") {
 		s.warn("%s has no effect, because git does not accept CR as a line ending; save the file with LF line endings", file)

@@ -4,15 +4,16 @@ package project
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
 	"slices"
-	"strings"
 
 	"golang.org/x/text/unicode/norm"
 
+	"llmos/proto/fault"
 	"llmos/proto/util/humanize"
 	"llmos/proto/util/textfile"
 )
@@ -60,7 +61,9 @@ func keepNegations(patterns []pattern, keep func(*pattern) bool) (kept []pattern
 
 // readOwnPatterns returns the patterns of an IgnoreFile that is depth directories below the root.
 func (s *selector) readOwnPatterns(file string, depth int) []pattern {
-	return parsePatterns(norm.NFC.String(decodeText(s.readIgnoreFile(file))), depth, s.foldCase)
+	text, err := decodeText(file, s.readIgnoreFile(file))
+	s.err = cmp.Or(s.err, err)
+	return parsePatterns(norm.NFC.String(text), depth, s.foldCase)
 }
 
 // readIgnoreFile returns the content of an ignore file, or nil if the file does not exist.
@@ -94,19 +97,18 @@ func readStart(file string, limit int64) ([]byte, error) {
 // saves the output of "pip freeze" as UTF-16.
 func readText(file string, limit int64) (string, error) {
 	data, err := readStart(file, limit)
-	return decodeText(data), err
-}
-
-// decodeText converts text to UTF-8 with Unix line endings. It keeps the bytes of an unknown
-// encoding.
-func decodeText(data []byte) string {
-	if decoded, err := textfile.Normalize(data); err == nil {
-		data = decoded
+	if err != nil {
+		return "", err
 	}
-	return strings.ReplaceAll(string(data), "\r\n", "\n")
+	return decodeText(file, data)
 }
 
-// isUTF16 reports whether data starts with a UTF-16 byte order mark.
-func isUTF16(data []byte) bool {
-	return bytes.HasPrefix(data, []byte("\xff\xfe")) || bytes.HasPrefix(data, []byte("\xfe\xff"))
+// decodeText normalizes data, the content of file. An error is a *fault.Error that names the file and the line.
+func decodeText(file string, data []byte) (string, error) {
+	text, err := textfile.Normalize(data)
+	if err != nil {
+		f := fault.From(err).Fault
+		return "", fault.New(f.Kind, "%s:%d: %s", file, f.Line, f.Message).Hint("%s", f.Hint)
+	}
+	return string(text), nil
 }

@@ -78,6 +78,9 @@ func Open(ctx context.Context, r Request) (*Project, error) {
 				"to install it, add the line !"+excluded+" to "+IgnoreFile)
 		}
 	}
+	if p.references.err != nil {
+		return nil, p.references.err
+	}
 	if err := p.listWorkspace(ctx); err != nil {
 		return nil, err
 	}

@@ -1,12 +1,14 @@
 package project
 
 import (
+	"errors"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"llmos/proto/fault"
 	"llmos/proto/util/lazyregexp"
 )
 
@@ -35,6 +37,7 @@ type references struct {
 	top       string         // the highest directory that any relative path passes through
 	uses      map[string]use // by absolute path
 	pythonPin string         // path of the .python-version that uv would find, or ""
+	err       error          // of the first requirements file that is not valid text
 }
 
 // findReferences follows the dependency file in dir, which may be "". selection has uv's flags.
@@ -224,7 +227,10 @@ func (r *references) addRequirements(file string) {
 	if file == "" || !r.add(file, readFile) {
 		return
 	}
-	text, _ := readText(file, maxDependencyFileBytes) // the installer reports the error
+	text, err := readText(file, maxDependencyFileBytes)
+	if _, isInvalid := errors.AsType[*fault.Error](err); isInvalid && r.err == nil { // the installer reports a missing file
+		r.err = err
+	}
 	for line := range strings.Lines(strings.ReplaceAll(text, "\\\n", "")) {
 		m := requirementLinePattern().FindStringSubmatch(line)
 		if m == nil {

@@ -1,6 +1,7 @@
 package project
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"path"
@@ -121,9 +122,10 @@ func unusedFileNotices(dir, file string, needsPoetry bool, p *pyproject, has fun
 	return nil
 }
 
+// mentions searches the bytes of a file for ASCII words, because a Python source file can declare any encoding.
 func mentions(file string, words ...string) bool {
-	text, _ := readText(file, maxDependencyFileBytes)
-	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(text, word) })
+	data, _ := readStart(file, maxDependencyFileBytes)
+	return slices.ContainsFunc(words, func(word string) bool { return bytes.Contains(data, []byte(word)) })
 }
 
 // checkRequirementsFile returns an error if the user has named the file of another package manager.

@@ -77,7 +77,8 @@ type selector struct {
 	stack     []*directory // the directories from the root to the current entry
 	last      string       // the entry that was admitted last
 	admitted  int
-	truncated bool // the walk stopped at maxWalkedEntries
+	truncated bool  // the walk stopped at maxWalkedEntries
+	err       error // of the first ignore file that is not valid text
 
 	named    map[string]bool   // files that a ! line names
 	optional map[string]bool   // directories that are omitted if they stay empty
@@ -138,7 +139,7 @@ func (s *selector) skip(name string, _ bool) bool {
 		return false
 	}
 	dir, base := path.Split(name)
-	if !s.considers(name) {
+	if s.err != nil || !s.considers(name) {
 		return true
 	}
 	if s.admitted > maxWalkedEntries {

@@ -125,7 +125,7 @@ func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
 	selector := newSelector(ctx, dir, o)
 	s := selector.snapshot
 	entries, err := s.list(ctx, dir, selector.skip)
-	if err != nil {
+	if err := cmp.Or(selector.err, err); err != nil {
 		return nil, err
 	}
 	if !selector.truncated {

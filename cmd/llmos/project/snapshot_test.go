@@ -106,6 +106,32 @@ func TestSnapshotFollowsIgnoreFiles(t *testing.T) {
 	}
 }
 
+func TestOpenRejectsInvalidText(t *testing.T) {
+	isolateGitConfig(t)
+	for _, c := range []struct{ file, content, want string }{
+		{IgnoreFile, "a\ncaf\xe9\n", ":2: the file is not valid UTF-8"},
+		{"sub/" + IgnoreFile, "a\x00\n\x00", ":1: the file contains a null byte"},
+		{".gitignore", "\xff\xfea\x00\n\x00b", ":2: the file is UTF-16, and is truncated"},
+		{"requirements.txt", "# caf\xe9\n-r more.txt\n", ":1: the file is not valid UTF-8"},
+	} {
+		dir := writeTree(t, "", c.file, c.content)
+		_, err := Open(t.Context(), Request{Dir: dir, Detect: true, MaxBytes: DefaultMaxBytes})
+		if want := filepath.FromSlash(c.file) + c.want; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Open() = %v, want an error with %q", err, want)
+		}
+	}
+}
+
+func TestSnapshotWarnsOfGitignoreInAnotherEncoding(t *testing.T) {
+	isolateGitConfig(t)
+	dir := realPath(writeTree(t, "", ".gitignore", "a\ncaf\xe9\n", "a", "", "b", ""))
+	files, s := listFiles(t, dir)
+	want := filepath.Join(dir, ".gitignore") + ":2: the file is not valid UTF-8"
+	if notices := strings.Join(s.Notices(), "\n"); files != "b" || !strings.Contains(notices, want) {
+		t.Errorf("the snapshot has %q and the notices %q, want b and %q", files, notices, want)
+	}
+}
+
 func TestSnapshotOmitsCredentialsUnlessIncluded(t *testing.T) {
 	const key = "-----BEGIN OPENSSH PRIVATE KEY-----\n"
 	dir := writeTree(t, "", ".env", "", ".env.example", "", "conf/.env.prod", "", "deploy_key", key, "cert.pem", "-----BEGIN CERTIFICATE-----", "gcp.json", key,

@@ -33,19 +33,18 @@ func encodeUTF16(t *testing.T, order unicode.Endianness, mark unicode.BOMPolicy,
 func TestReaderNormalizesEncodingAndLineEndings(t *testing.T) {
 	long := strings.Repeat(normalizedText, 5000)
 	for name, c := range map[string]struct{ file, want string }{
-		"plain":                 {normalizedText, normalizedText},
-		"empty":                 {"", ""},
-		"one letter":            {"x", "x"},
-		"mark alone":            {"\ufeff", ""},
-		"mark":                  {"\ufeff" + normalizedText, normalizedText},
-		"UTF-16, little end":    {encodeUTF16(t, unicode.LittleEndian, unicode.UseBOM, long), long},
-		"UTF-16, big end":       {encodeUTF16(t, unicode.BigEndian, unicode.UseBOM, long), long},
-		"UTF-16, little, blank": {encodeUTF16(t, unicode.LittleEndian, unicode.IgnoreBOM, normalizedText), normalizedText},
-		"UTF-16, big, blank":    {encodeUTF16(t, unicode.BigEndian, unicode.IgnoreBOM, normalizedText), normalizedText},
-		"Windows' lines":        {strings.ReplaceAll(long, "\n", "\r\n"), long},
-		"old Macs' lines":       {strings.ReplaceAll(long, "\n", "\r"), long},
-		"all lines":             {"a\r\nb\rc\n\r\nd\r\re\r", "a\nb\nc\n\nd\n\ne\n"},
-		"lost letter":           {"caf\ufffd\n", "caf\ufffd\n"},
+		"plain":              {normalizedText, normalizedText},
+		"empty":              {"", ""},
+		"one letter":         {"x", "x"},
+		"mark alone":         {"\ufeff", ""},
+		"mark":               {"\ufeff" + normalizedText, normalizedText},
+		"UTF-16, little end": {encodeUTF16(t, unicode.LittleEndian, unicode.UseBOM, long), long},
+		"UTF-16, big end":    {encodeUTF16(t, unicode.BigEndian, unicode.UseBOM, long), long},
+		"Windows' lines":     {strings.ReplaceAll(long, "\n", "\r\n"), long},
+		"old Macs' lines":    {strings.ReplaceAll(long, "\n", "\r"), long},
+		"all lines":          {"a\r\nb\rc\n\r\nd\r\re\r", "a\nb\nc\n\nd\n\ne\n"},
+		"mark, lost letter":  {"\ufeffcaf\ufffd\n", "caf\ufffd\n"},
+		"lost letter":        {"caf\ufffd\n", "caf\ufffd\n"},
 	} {
 		for how, in := range map[string]io.Reader{"whole": strings.NewReader(c.file), "by bytes": iotest.OneByteReader(strings.NewReader(c.file)),
 			"with the end": iotest.DataErrReader(strings.NewReader(c.file))} {
@@ -60,23 +59,35 @@ func TestReaderNormalizesEncodingAndLineEndings(t *testing.T) {
 	}
 }
 
-func TestNonUTF8ErrorNamesLineAndLikelyEncoding(t *testing.T) {
+const (
+	notUTF8  = ": the file is not valid UTF-8 (hint: save the file as plain text in UTF-8)"
+	nullByte = ": the file contains a null byte, so it is binary, or UTF-16 without a byte order mark " +
+		"(hint: save the file as plain text in UTF-8; save a spreadsheet as CSV)"
+	badUTF16 = ": the file is UTF-16, and is truncated or contains an invalid character (hint: correct the line, and save the file as UTF-8)"
+)
+
+func TestInvalidTextErrorNamesLineAndFix(t *testing.T) {
 	windows, err := charmap.Windows1252.NewEncoder().String("# one\r\n# two\r\nnote: say “café” now\r\n")
 	if err != nil {
 		t.Fatal(err)
 	}
 	far := strings.Repeat("0123456789\r\n", 20_000)
 	for file, want := range map[string]string{
-		"name: latin1\ncommand: [echo, \"caf\xe9\"]\n": `line 2: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
-		windows:                `line 3: the file is not valid UTF-8; it appears to be Windows-1252, in which the invalid text reads "“café”" (hint: save the file as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8 FILE)`,
-		far + "caf\xe9":        `line 20001: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
-		"\x81\x8d":             "line 1: the file is not valid UTF-8 (hint: save the file as UTF-8)",
-		"a\nb\x00c":            "line 2: the file is not a text file: it contains a null byte (hint: provide a UTF-8 text file)",
-		"\xff\xfea\x00\n\x00b": "line 2: the file is UTF-16, and contains an invalid character (hint: save the file as UTF-8)",
-		"```yaml\na: 1\n```\n": "the file starts with a Markdown code fence (```) (hint: remove the lines that contain the code fence)",
-		"PK\x03\x04 and more":  "the file is a spreadsheet workbook or another ZIP archive (hint: save the sheet as CSV, or extract the archive)",
+		windows:         "line 3" + notUTF8,
+		far + "caf\xe9": "line 20001" + notUTF8,
+		strings.ReplaceAll(far, "\r", "") + "caf\xe9\n": "line 20001" + notUTF8,
+		"\ufeffa\ncaf\xe9\n":                            "line 2" + notUTF8,
+		"a\ncaf\xc3":                                    "line 2" + notUTF8,
+		"a\nb\x00c":                                     "line 2" + nullByte,
+		"PK\x03\x04\x14\x00":                            "line 1" + nullByte,
+		"\xff\xfe\x00\x00a\x00\x00\x00":                 "line 1" + nullByte, // UTF-32
+		encodeUTF16(t, unicode.LittleEndian, unicode.IgnoreBOM, normalizedText): "line 1" + nullByte,
+		encodeUTF16(t, unicode.BigEndian, unicode.IgnoreBOM, normalizedText):    "line 1" + nullByte,
+		"\xff\xfea\x00\n\x00b":        "line 2" + badUTF16,
+		"\xff\xfea\x00\n\x00\x3d\xd8": "line 2" + badUTF16, // half of a surrogate pair
+		"\xfe\xff\xd8\x3d\x00a":       "line 1" + badUTF16,
 	} {
-		for _, in := range []io.Reader{strings.NewReader(file), iotest.HalfReader(strings.NewReader(file))} {
+		for _, in := range []io.Reader{strings.NewReader(file), iotest.OneByteReader(strings.NewReader(file))} {
 			_, err := io.ReadAll(textfile.NewReader(in))
 			if err == nil || err.Error() != want {
 				t.Errorf("reading %.40q returned\n%v\nwant\n%s", file, err, want)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/token"
@@ -75,7 +76,7 @@ func checkTokenChars(t *token.Token, block int) error {
 	if block > 0 {
 		written, line = t.Origin, block
 	}
-	if c := firstRune(written); !quoted && block == 0 && strings.ContainsRune(typographicQuotes, c) {
+	if c, _ := utf8.DecodeRuneInString(written); !quoted && block == 0 && strings.ContainsRune(typographicQuotes, c) {
 		return errorWithHint(t.Position.Line, "typographic quotes ("+string(c)+") are not valid quotes in YAML", `use " or ' instead; if the typographic quotes are part of the value, enclose the value in " or '`)
 	}
 	begins := true // only indentation so far on this line
@@ -93,13 +94,6 @@ func checkTokenChars(t *token.Token, block int) error {
 		begins = begins && c == ' '
 	}
 	return nil
-}
-
-func firstRune(text string) rune {
-	for _, c := range text {
-		return c
-	}
-	return 0
 }
 
 func errorWithHint(line int, message, hint string) error {

@@ -25,7 +25,7 @@ func TestYAMLRejectsLookalikeSpacesAndQuotes(t *testing.T) {
 		"a: b\ncommand: [python, ‘train.py’]\n":        "line 2: typographic quotes (‘) are not valid quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
 		"resources:\n\tcpu: 1\n":                       "line 2: the file is not valid YAML: found a tab where YAML requires spaces (hint: indent with spaces)",
 		"a: 1\nname: caf\ufffd\n":                      "line 2: the line contains a Unicode replacement character (U+FFFD), which an editor inserts for a character that it cannot decode (hint: retype the original character, and save the file as UTF-8)",
-		"a: 1\rb: caf\xe9\r":                           `line 2: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
+		"a: 1\rb: caf\xe9\r":                           "line 2" + notUTF8,
 		"# caf\ufffd, “so” and\u00a0so\na: 1\n":        "",
 		"labels: {who: Ann’s, said: she said “yes”}\n": "",
 		"a: \"“quoted”\u00a0and \u200bmeant\"\n":       "",

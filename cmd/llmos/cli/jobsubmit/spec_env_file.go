@@ -2,9 +2,12 @@ package jobsubmit
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/proto/fault"
 	"llmos/proto/util/textfile"
 	"llmos/server/jobspec"
 )
@@ -24,6 +27,14 @@ func (f *envFileFlag) read(a *clibase.App) error {
 		file := clibase.InputFile{Name: name, Description: "environment file", MaxBytes: jobspec.MaxFileBytes,
 			NotFoundHint: clibase.RelativePathHint}
 		text, err := a.ReadInputFile(context.Background(), file)
+		if invalid, ok := errors.AsType[*clibase.SpecErrors](err); ok { // the caller reports the flag in place of the file
+			cause := invalid.Errs[0].Fault
+			at := name
+			if cause.Line > 0 {
+				at = fmt.Sprintf("%s:%d", name, cause.Line)
+			}
+			return fault.New(cause.Kind, "%s: %s", at, cause.Message).Hint("%s", cause.Hint)
+		}
 		if err != nil {
 			return err
 		}
