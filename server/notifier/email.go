@@ -1,20 +1,19 @@
 package notifier
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"mime"
-	"mime/quotedprintable"
 	"net"
-	"net/smtp"
 	"net/textproto"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
+
+	"github.com/wneessen/go-mail"
+	"github.com/wneessen/go-mail/smtp"
 
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -41,72 +40,66 @@ func CheckSMTPServer(s *pb.SMTPServer, password string) error {
 	return nil
 }
 
-// formatEmail returns m as a plain-text mail.
-func formatEmail(from, to string, m Message) []byte {
-	lines := m.textLines()
-	var mail bytes.Buffer
-	for _, header := range [][2]string{
-		{"From", from},
-		{"To", to},
-		{"Subject", mime.QEncoding.Encode("utf-8", "[llmos] "+strings.ReplaceAll(lines[0], "=?", "= ?"))}, // "=?" starts an encoded word
-		{"Date", m.Timestamp.Format(time.RFC1123Z)},
-		{"Message-ID", "<" + m.ID + from[strings.IndexByte(from, '@'):] + ">"},
-		{"Auto-Submitted", "auto-generated"},
-		{"MIME-Version", "1.0"},
-		{"Content-Type", "text/plain; charset=utf-8"},
-		{"Content-Transfer-Encoding", "quoted-printable"},
-	} {
-		mail.WriteString(header[0] + ": " + header[1] + "\r\n")
+// newEmail returns m as a plain-text mail.
+func newEmail(from, to string, m Message) (*mail.Msg, error) {
+	email := mail.NewMsg(mail.WithNoDefaultUserAgent())
+	if email.From(from) != nil || email.To(to) != nil {
+		return nil, errors.New("the address of the sender or the recipient is invalid")
 	}
-	mail.WriteString("\r\n")
-	body := quotedprintable.NewWriter(&mail)
-	_, _ = body.Write([]byte(strings.Join(lines, "\n") + "\n")) // a bytes.Buffer never fails
-	_ = body.Close()
-	return mail.Bytes()
+	lines := m.textLines()
+	email.Subject("[llmos] " + strings.ReplaceAll(lines[0], "=?", "= ?")) // "=?" starts an encoded word
+	email.SetDateWithValue(m.Timestamp)
+	email.SetMessageIDWithValue(m.ID + from[strings.IndexByte(from, '@'):])
+	email.SetGenHeader("Auto-Submitted", "auto-generated")
+	email.SetBodyString(mail.TypeTextPlain, strings.Join(lines, "\n")+"\n")
+	return email, nil
 }
 
 func (s *Sender) sendEmail(ctx context.Context, server *pb.SMTPServer, to string, m Message) error {
 	if server == nil {
 		return errors.New("the cluster has no SMTP server; an administrator can set one with llmos notify smtp")
 	}
-	hostName := s.hostName(ctx)
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", server.Address)
-	if err != nil {
-		return smtpError("connection", err)
-	}
-	defer conn.Close()
-	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })
-	defer stop()
-	local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
-	client, err := s.startSMTPSession(&limitedConn{Conn: conn}, server.Address, smtpClientName(hostName, local))
+	email, err := newEmail(server.From, to, m)
 	if err != nil {
 		return err
 	}
+	hostName := s.hostName(ctx)
+	tcp, err := new(net.Dialer).DialContext(ctx, "tcp", server.Address)
+	if err != nil {
+		return smtpError(ctx, "connection", err)
+	}
+	defer tcp.Close()
+	stop := context.AfterFunc(ctx, func() { _ = tcp.Close() }) // the library would extend a deadline
+	defer stop()
+	conn := &limitedConn{Conn: tcp}
+	client, err := s.newMailClient(conn, server.Address, hostName)
+	if err != nil {
+		return err
+	}
+	session, err := client.DialToSMTPClientWithContext(ctx)
+	if err != nil {
+		return smtpError(ctx, "connection", err)
+	}
 	if server.Username != "" {
-		if err := s.logIn(client, server, conn.RemoteAddr()); err != nil {
+		if err := s.logIn(ctx, session, server, conn.RemoteAddr()); err != nil {
 			return err
 		}
 	}
-	if err := client.Mail(server.From); err != nil {
-		return smtpError("sender", err)
+	if err := client.SendWithSMTPClient(session, email); err != nil {
+		return sendError(ctx, err, conn.readErr)
 	}
-	if err := client.Rcpt(to); err != nil {
-		return smtpError("recipient", err)
-	}
-	if err := writeMail(client, formatEmail(server.From, to, m)); err != nil {
-		return rejectedError{smtpError("message", err)}
-	}
-	_ = client.Quit() // the server has accepted the mail
+	_ = session.Quit() // the server has accepted the mail
 	return nil
 }
 
 // maxSMTPReplyBytes limits all replies of one SMTP session, including the TLS handshake.
 const maxSMTPReplyBytes = 256 << 10
 
-// limitedConn fails after maxSMTPReplyBytes, because package smtp buffers a reply of any size.
+// limitedConn fails after maxSMTPReplyBytes, because the library buffers a reply of any size.
 type limitedConn struct {
 	net.Conn
-	read int
+	read    int
+	readErr error
 }
 
 func (c *limitedConn) Read(p []byte) (int, error) {
@@ -115,33 +108,27 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 	}
 	n, err := c.Conn.Read(p)
 	c.read += n
+	c.readErr = cmp.Or(c.readErr, err)
 	return n, err
 }
 
-// startSMTPSession greets the server, and encrypts the connection if the server supports TLS.
-func (s *Sender) startSMTPSession(conn net.Conn, address, clientName string) (*smtp.Client, error) {
+// newMailClient returns a client that uses conn, and encrypts the session if the server supports TLS.
+func (s *Sender) newMailClient(conn net.Conn, address, hostName string) (*mail.Client, error) {
 	host, port, _ := net.SplitHostPort(address) // validated by CheckSMTPServer
 	config := &tls.Config{ServerName: host, RootCAs: s.rootCAs, MinVersion: tls.VersionTLS12}
+	startTLS := mail.TLSOpportunistic
 	if port == implicitTLSPort {
-		conn = tls.Client(conn, config)
+		conn, startTLS = tls.Client(conn, config), mail.NoTLS
 	}
-	client, err := smtp.NewClient(conn, host)
-	if err != nil {
-		return nil, smtpError("connection", err)
-	}
-	if err := client.Hello(clientName); err != nil {
-		return nil, smtpError("greeting", err)
-	}
-	if offered, _ := client.Extension("STARTTLS"); offered && port != implicitTLSPort {
-		if err := client.StartTLS(config); err != nil {
-			return nil, smtpError("TLS handshake", err)
-		}
-	}
-	return client, nil
+	local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
+	dial := func(context.Context, string, string) (net.Conn, error) { return conn, nil }
+	return mail.NewClient(host, mail.WithDialContextFunc(dial), mail.WithTimeout(sendTimeout), mail.WithHELO(smtpClientName(hostName, local)),
+		mail.WithTLSConfig(config), mail.WithTLSPolicy(startTLS), mail.WithoutNoop(), mail.WithoutRset())
 }
 
-func (s *Sender) logIn(client *smtp.Client, server *pb.SMTPServer, peer net.Addr) error {
-	_, encrypted := client.TLSConnectionState()
+// logIn checks the peer's address itself, because the library trusts the name localhost and no other loopback address.
+func (s *Sender) logIn(ctx context.Context, session *smtp.Client, server *pb.SMTPServer, peer net.Addr) error {
+	_, encrypted := session.TLSConnectionState()
 	if tcp, ok := peer.(*net.TCPAddr); !encrypted && (!ok || !tcp.IP.IsLoopback()) {
 		return errors.New("the SMTP server does not offer STARTTLS, so llmos did not send the password")
 	}
@@ -149,48 +136,41 @@ func (s *Sender) logIn(client *smtp.Client, server *pb.SMTPServer, peer net.Addr
 	if err != nil {
 		return errors.New("cannot decrypt the SMTP password; an administrator can set it again with llmos notify smtp")
 	}
-	if err := client.Auth(passwordAuth{server.Username, string(password)}); err != nil {
-		return smtpError("login", err)
+	host, _, _ := net.SplitHostPort(server.Address)
+	auth := smtp.PlainAuth("", server.Username, string(password), host, true)
+	_, offered := session.Extension("AUTH")
+	if mechanisms := strings.Fields(offered); !slices.Contains(mechanisms, "PLAIN") && slices.Contains(mechanisms, "LOGIN") {
+		auth = smtp.LoginAuth(server.Username, string(password), host, true)
+	}
+	if err := session.Auth(auth); err != nil {
+		return smtpError(ctx, "login", err)
 	}
 	return nil
 }
 
-// passwordAuth implements the mechanisms PLAIN and LOGIN. Package smtp lacks LOGIN, which is the
-// only password mechanism of some providers.
-type passwordAuth struct{ username, password string }
-
-func (a passwordAuth) Start(server *smtp.ServerInfo) (string, []byte, error) {
-	if !slices.Contains(server.Auth, "PLAIN") && slices.Contains(server.Auth, "LOGIN") {
-		return "LOGIN", nil, nil
+// sendError describes a failure after the login. A mail.SendError hides its cause, so readErr supplies a network error.
+func sendError(ctx context.Context, err, readErr error) error {
+	failure, ok := errors.AsType[*mail.SendError](err)
+	if !ok {
+		return smtpError(ctx, "message", err)
 	}
-	return "PLAIN", []byte("\x00" + a.username + "\x00" + a.password), nil
-}
-
-func (a passwordAuth) Next(challenge []byte, more bool) ([]byte, error) {
-	switch {
-	case !more:
-		return nil, nil
-	case bytes.HasPrefix(bytes.ToLower(challenge), []byte("user")):
-		return []byte(a.username), nil
+	cause := readErr
+	if failure.ErrorCode() != 0 {
+		cause = &textproto.Error{Code: failure.ErrorCode()}
 	}
-	return []byte(a.password), nil
-}
-
-func writeMail(client *smtp.Client, mail []byte) error {
-	w, err := client.Data()
-	if err != nil {
-		return err
+	switch failure.Reason {
+	case mail.ErrConnCheck, mail.ErrSMTPMailFrom:
+		return smtpError(ctx, "sender", cause)
+	case mail.ErrSMTPRcptTo:
+		return smtpError(ctx, "recipient", cause)
 	}
-	if _, err := w.Write(mail); err != nil {
-		return err
-	}
-	return w.Close()
+	return rejectedError{smtpError(ctx, "message", cause)}
 }
 
 // smtpError describes a failed step without the server's text, which can quote the login.
-func smtpError(step string, err error) error {
+func smtpError(ctx context.Context, step string, err error) error {
 	if reply, ok := errors.AsType[*textproto.Error](err); ok {
 		return fmt.Errorf("the SMTP server rejected the %s with code %d", step, reply.Code)
 	}
-	return fmt.Errorf("cannot reach the SMTP server: %s", describeNetworkError(err))
+	return fmt.Errorf("cannot reach the SMTP server: %s", describeNetworkError(cmp.Or(ctx.Err(), err)))
 }

@@ -41,9 +41,17 @@ func TestSlackBodyHasNoMentionOrLink(t *testing.T) {
 
 func TestEmailHasNoInjectedHeader(t *testing.T) {
 	m := Message{ID: "msg_1", Data: messageData{Title: "x\r\nBcc: eve =?utf-8?q?=0A?=", Message: "\r\n.\r\nRSET"}}
-	text := formatEmail("llmos@example.com", "ann@example.com", m)
+	email, err := newEmail("llmos@example.com", "ann@example.com", m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out bytes.Buffer
+	if _, err := email.WriteTo(&out); err != nil {
+		t.Fatal(err)
+	}
+	text := out.Bytes()
 	got, err := mail.ReadMessage(bytes.NewReader(text))
 	if err != nil || got.Header.Get("Bcc") != "" || strings.Contains(got.Header.Get("Subject"), "=?") || bytes.Contains(text, []byte("\n.\r")) {
-		t.Errorf("formatEmail() = %q, want no Bcc header, encoded word or end of data", text)
+		t.Errorf("newEmail() = %q, want no Bcc header, encoded word or end of data", text)
 	}
 }

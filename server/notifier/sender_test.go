@@ -6,14 +6,17 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/smtp"
 	"net/textproto"
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/wneessen/go-mail/smtp"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -62,8 +65,9 @@ func TestCheckWildcardAddress(t *testing.T) {
 }
 
 // startSMTPServer serves one connection, and then sends the verbs that it received, and the
-// arguments of EHLO. The server offers STARTTLS if config is not nil.
-func startSMTPServer(t *testing.T, config *tls.Config) (address string, verbs <-chan []string) {
+// arguments of EHLO. The server offers STARTTLS if config is not nil. overrides replaces the
+// replies to some verbs, and an empty reply closes the connection.
+func startSMTPServer(t *testing.T, config *tls.Config, overrides map[string]string) (address string, verbs <-chan []string) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -77,16 +81,18 @@ func startSMTPServer(t *testing.T, config *tls.Config) (address string, verbs <-
 			return
 		}
 		defer conn.Close()
-		done <- serveSMTP(conn, config)
+		done <- serveSMTP(conn, config, overrides)
 	}()
 	return listener.Addr().String(), done
 }
 
-func serveSMTP(conn net.Conn, config *tls.Config) (verbs []string) {
+func serveSMTP(conn net.Conn, config *tls.Config, overrides map[string]string) (verbs []string) {
 	replies := map[string]string{"EHLO": "250-test\r\n250 AUTH PLAIN", "STARTTLS": "220 ready", "AUTH": "235 ok", "MAIL": "250 ok", "RCPT": "250 ok", "DATA": "354 go", "QUIT": "221 bye"}
 	if config != nil {
 		replies["EHLO"] = "250-test\r\n250-STARTTLS\r\n250 AUTH PLAIN"
 	}
+	replies["."] = "250 ok"
+	maps.Copy(replies, overrides)
 	text := textproto.NewConn(conn)
 	_ = text.PrintfLine("220 test")
 	for {
@@ -100,13 +106,16 @@ func serveSMTP(conn net.Conn, config *tls.Config) (verbs []string) {
 		} else {
 			verbs = append(verbs, verb)
 		}
+		if replies[verb] == "" {
+			return verbs
+		}
 		_ = text.PrintfLine("%s", replies[verb])
 		switch verb {
 		case "STARTTLS":
 			text = textproto.NewConn(tls.Server(conn, config))
 		case "DATA":
 			_, _ = text.ReadDotBytes()
-			_ = text.PrintfLine("250 ok")
+			_ = text.PrintfLine("%s", replies["."])
 		}
 	}
 }
@@ -118,7 +127,7 @@ func TestEmailLogsInOnlyAfterVerifiedSTARTTLS(t *testing.T) {
 	trusted.AddCert(certSource.Certificate())
 	for roots, want := range map[*x509.CertPool]string{trusted: "EHLO [127.0.0.1] STARTTLS EHLO [127.0.0.1] AUTH MAIL RCPT DATA QUIT",
 		x509.NewCertPool(): "EHLO [127.0.0.1] STARTTLS"} {
-		address, verbs := startSMTPServer(t, &tls.Config{Certificates: certSource.TLS.Certificates})
+		address, verbs := startSMTPServer(t, &tls.Config{Certificates: certSource.TLS.Certificates}, nil)
 		sender := &Sender{keys: testKeys(t), rootCAs: roots, hostName: func(context.Context) string { return "head" }}
 		server := &pb.SMTPServer{Address: address, From: "llmos@example.com", Username: "relay"}
 		server.SealedPassword, _ = EncryptPassword(sender.keys, server, "password")
@@ -126,6 +135,46 @@ func TestEmailLogsInOnlyAfterVerifiedSTARTTLS(t *testing.T) {
 		if got := strings.Join(<-verbs, " "); got != want || (err == nil) != (roots == trusted) {
 			t.Errorf("sendEmail() = %v after the commands %q, want %q and success only with a trusted certificate", err, got, want)
 		}
+	}
+}
+
+func TestEmailErrorNamesStepWithoutServerText(t *testing.T) {
+	const closed = "cannot reach the SMTP server: the connection was closed or the response was invalid"
+	for _, c := range []struct {
+		replies    map[string]string
+		want       string
+		isRejected bool
+	}{
+		{map[string]string{"AUTH": "535 secret"}, "the SMTP server rejected the login with code 535", false},
+		{map[string]string{"MAIL": "550 secret"}, "the SMTP server rejected the sender with code 550", false},
+		{map[string]string{"RCPT": "450 secret"}, "the SMTP server rejected the recipient with code 450", false},
+		{map[string]string{".": "554 secret"}, "the SMTP server rejected the message with code 554", true},
+		{map[string]string{"RCPT": ""}, closed, false},
+		{map[string]string{"RCPT": strings.Repeat("250-long\r\n", maxSMTPReplyBytes/5) + "250 ok"}, closed, false},
+		{map[string]string{"QUIT": ""}, "<nil>", false},
+		// The user name and the password are in base64.
+		{map[string]string{"EHLO": "250-test\r\n250 AUTH LOGIN", "AUTH": "334 VXNlcm5hbWU6", "cmVsYXk=": "334 UGFzc3dvcmQ6",
+			"cGFzc3dvcmQ=": "235 ok"}, "<nil>", false},
+	} {
+		address, _ := startSMTPServer(t, nil, c.replies)
+		sender := &Sender{keys: testKeys(t), hostName: func(context.Context) string { return "head" }}
+		server := &pb.SMTPServer{Address: address, From: "llmos@example.com", Username: "relay"}
+		server.SealedPassword, _ = EncryptPassword(sender.keys, server, "password")
+		err := sender.sendEmail(t.Context(), server, "ann@example.com", Message{})
+		if fmt.Sprint(err) != c.want || errors.As(err, new(rejectedError)) != c.isRejected {
+			t.Errorf("sendEmail() with the replies %.40q = %#v, want %s and rejected = %t", c.replies, err, c.want, c.isRejected)
+		}
+	}
+}
+
+func TestEmailTimesOutIfServerDoesNotReply(t *testing.T) {
+	address, _ := startSMTPServer(t, nil, map[string]string{"RCPT": "250-unfinished"})
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	sender := &Sender{hostName: func(context.Context) string { return "head" }}
+	err := sender.sendEmail(ctx, &pb.SMTPServer{Address: address, From: "llmos@example.com"}, "ann@example.com", Message{})
+	if want := "cannot reach the SMTP server: no response within 15s"; fmt.Sprint(err) != want {
+		t.Errorf("sendEmail() = %v, want %s", err, want)
 	}
 }
 
@@ -146,14 +195,14 @@ func TestEndlessSMTPGreetingIsRejected(t *testing.T) {
 		}
 	}()
 	sender := &Sender{hostName: func(context.Context) string { return "head" }}
-	err = sender.sendEmail(t.Context(), &pb.SMTPServer{Address: listener.Addr().String()}, "ann@example.com", Message{})
+	err = sender.sendEmail(t.Context(), &pb.SMTPServer{Address: listener.Addr().String(), From: "llmos@example.com"}, "ann@example.com", Message{})
 	if err == nil || !strings.Contains(err.Error(), "the response was invalid") {
 		t.Errorf("sendEmail() = %.200v, want an error about the response", err)
 	}
 }
 
 func TestEmailSendsNoPasswordInClearTextToRemoteServer(t *testing.T) {
-	address, verbs := startSMTPServer(t, nil)
+	address, verbs := startSMTPServer(t, nil, nil)
 	client, err := smtp.Dial(address)
 	if err != nil {
 		t.Fatal(err)
@@ -161,7 +210,7 @@ func TestEmailSendsNoPasswordInClearTextToRemoteServer(t *testing.T) {
 	sender := NewSender(testKeys(t))
 	server := &pb.SMTPServer{Address: address, Username: "relay"}
 	server.SealedPassword, _ = EncryptPassword(sender.keys, server, "password")
-	err = sender.logIn(client, server, &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
+	err = sender.logIn(t.Context(), client, server, &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
 	client.Close()
 	if got := <-verbs; err == nil || slices.Contains(got, "AUTH") {
 		t.Errorf("logIn() = %v after the commands %v, want an error and no AUTH", err, got)
