@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"llmos/agent/exec"
@@ -60,12 +61,7 @@ func (sup *supervisor) activeTasksOnDevices(devices map[string]bool) (ids []stri
 
 // usesAnyDevice reports whether any of the devices is allocated to the task.
 func (t *task) usesAnyDevice(devices map[string]bool) bool {
-	for _, id := range taskenv.DeviceIDs(t.assignment) {
-		if devices[id] {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(taskenv.DeviceIDs(t.assignment), func(id string) bool { return devices[id] })
 }
 
 // checkDeviceFault checks whether a device error caused the task to fail. The check queries the

@@ -1,7 +1,9 @@
 package agent
 
 import (
-	"sort"
+	"cmp"
+	"maps"
+	"slices"
 	"time"
 
 	"llmos/agent/reconcile"
@@ -46,22 +48,10 @@ func (sup *supervisor) taskReports() []*pb.TaskReport {
 // isIdle reports whether all tasks have ended and their directories were cleaned up.
 func (sup *supervisor) isIdle() bool { return len(sup.taskReports()) == 0 && sup.retiring.Load() == 0 }
 
-func sortedTaskIDs(m map[string]*task) []string {
-	ids := make([]string, 0, len(m))
-	for id := range m {
-		ids = append(ids, id)
-	}
-	sort.Strings(ids)
-	return ids
-}
+func sortedTaskIDs(m map[string]*task) []string { return slices.Sorted(maps.Keys(m)) }
 
 // sortedAssignments returns the assignments sorted by task ID, so that the ranks of a job start in
 // order.
 func sortedAssignments(m map[string]*pb.Assignment) []*pb.Assignment {
-	out := make([]*pb.Assignment, 0, len(m))
-	for _, a := range m {
-		out = append(out, a)
-	}
-	sort.Slice(out, func(a, b int) bool { return out[a].GetTask().GetId() < out[b].GetTask().GetId() })
-	return out
+	return slices.SortedFunc(maps.Values(m), func(a, b *pb.Assignment) int { return cmp.Compare(a.GetTask().GetId(), b.GetTask().GetId()) })
 }

@@ -8,10 +8,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"sync"
 
 	"llmos/proto/limits"
@@ -100,27 +101,11 @@ func decodeRef(data []byte) (f storedRef, err error) {
 func (s *Store) Refs() []Ref {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := make([]Ref, 0, len(s.refs))
-	for _, r := range s.refs {
-		out = append(out, r)
-	}
-	sort.Slice(out, func(i, k int) bool {
-		a, b := out[i].Key, out[k].Key
-		switch {
-		case a.Artifact != b.Artifact:
-			return a.Artifact < b.Artifact
-		case a.Job != b.Job:
-			return a.Job < b.Job
-		case a.Epoch != b.Epoch:
-			return a.Epoch < b.Epoch
-		case a.Step != b.Step:
-			return a.Step < b.Step
-		case a.Revision != b.Revision:
-			return a.Revision < b.Revision
-		}
-		return a.Rank < b.Rank
+	return slices.SortedFunc(maps.Values(s.refs), func(x, y Ref) int {
+		a, b := x.Key, y.Key
+		return cmp.Or(cmp.Compare(a.Artifact, b.Artifact), cmp.Compare(a.Job, b.Job), cmp.Compare(a.Epoch, b.Epoch),
+			cmp.Compare(a.Step, b.Step), cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Rank, b.Rank))
 	})
-	return out
 }
 
 // Ref returns the Ref stored under k.

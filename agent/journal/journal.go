@@ -9,13 +9,15 @@
 package journal
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -165,12 +167,7 @@ func (j *Journal) compactIfNeeded() error {
 		return nil
 	}
 	var buf []byte
-	ids := make([]string, 0, len(j.tasks))
-	for id := range j.tasks {
-		ids = append(ids, id)
-	}
-	sort.Strings(ids)
-	for _, id := range ids {
+	for _, id := range slices.Sorted(maps.Keys(j.tasks)) {
 		body, err := proto.Marshal(j.tasks[id])
 		if err != nil {
 			return fmt.Errorf("compact the journal: %w", err)
@@ -200,12 +197,8 @@ func (j *Journal) compactIfNeeded() error {
 func (j *Journal) Assignments() ([]*pb.Assignment, uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	out := make([]*pb.Assignment, 0, len(j.tasks))
-	for _, a := range j.tasks {
-		out = append(out, a)
-	}
-	sort.Slice(out, func(a, b int) bool { return out[a].GetTask().GetId() < out[b].GetTask().GetId() })
-	return out, j.index
+	byTaskID := func(a, b *pb.Assignment) int { return cmp.Compare(a.GetTask().GetId(), b.GetTask().GetId()) }
+	return slices.SortedFunc(maps.Values(j.tasks), byTaskID), j.index
 }
 
 func (j *Journal) Close() error {

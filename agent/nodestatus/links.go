@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -78,12 +79,7 @@ func (l *LinkRates) recordRate(nodeID string, rate float64, probed bool) {
 func (l *LinkRates) List() []*pb.LinkSample {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := make([]*pb.LinkSample, 0, len(l.byNode))
-	for _, s := range l.byNode {
-		out = append(out, s)
-	}
-	slices.SortFunc(out, func(a, b *pb.LinkSample) int { return strings.Compare(a.NodeId, b.NodeId) })
-	return out
+	return slices.SortedFunc(maps.Values(l.byNode), func(a, b *pb.LinkSample) int { return strings.Compare(a.NodeId, b.NodeId) })
 }
 
 // observeTransfers records the rates of transfers with a single source. The rate of a transfer with

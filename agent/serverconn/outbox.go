@@ -2,8 +2,10 @@ package serverconn
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
-	"sort"
+	"maps"
+	"slices"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -100,12 +102,8 @@ func (o *Outbox) PutProgress(p *pb.Progress) {
 func (o *Outbox) TakeProgress() []*pb.Progress {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	out := make([]*pb.Progress, 0, len(o.progress))
-	for _, p := range o.progress {
-		out = append(out, p)
-	}
+	out := slices.SortedFunc(maps.Values(o.progress), func(a, b *pb.Progress) int { return cmp.Compare(a.GetTaskId(), b.GetTaskId()) })
 	clear(o.progress)
-	sort.Slice(out, func(a, b int) bool { return out[a].GetTaskId() < out[b].GetTaskId() })
 	return out
 }
 
@@ -143,7 +141,7 @@ func (o *Outbox) TakeReports() *pb.Reports {
 	if len(ids) == 0 && len(keys) == 0 {
 		return nil
 	}
-	sort.Strings(ids)
+	slices.Sort(ids)
 	if len(ids) > maxReportsPerMessage {
 		ids = ids[:maxReportsPerMessage]
 		o.wake()
@@ -169,7 +167,7 @@ func (o *Outbox) unsentCheckpointKeys() (keys []string) {
 			keys = append(keys, key)
 		}
 	}
-	sort.Strings(keys)
+	slices.Sort(keys)
 	if len(keys) > maxReportsPerMessage {
 		keys = keys[:maxReportsPerMessage]
 		o.wake()

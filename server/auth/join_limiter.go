@@ -2,8 +2,11 @@ package auth
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -26,32 +29,13 @@ const AddrJoinBurst = 50.0
 type JoinRateLimiter struct {
 	now    func() time.Time
 	mu     sync.Mutex
-	global tokenBucket
-	addrs  map[string]tokenBucket
-}
-
-// tokenBucket holds the number of tokens that remained at the last update.
-type tokenBucket struct {
-	tokens  float64
-	updated time.Time
-}
-
-// takeToken takes one token if available. It returns the updated bucket and reports whether a token
-// was taken. The zero bucket is full.
-func (b tokenBucket) takeToken(now time.Time, rate, burst float64) (tokenBucket, bool) {
-	left := burst
-	if !b.updated.IsZero() {
-		left = min(burst, b.tokens+rate*max(0, now.Sub(b.updated).Seconds()))
-	}
-	if left < 1 {
-		return tokenBucket{tokens: left, updated: now}, false
-	}
-	return tokenBucket{tokens: left - 1, updated: now}, true
+	global *rate.Limiter
+	addrs  map[string]*rate.Limiter
 }
 
 // NewJoinRateLimiter returns a limiter with full buckets.
 func NewJoinRateLimiter(now func() time.Time) *JoinRateLimiter {
-	return &JoinRateLimiter{now: now, addrs: make(map[string]tokenBucket)}
+	return &JoinRateLimiter{now: now, global: rate.NewLimiter(joinsPerSecond, joinsBurst), addrs: map[string]*rate.Limiter{}}
 }
 
 // CheckAttempt counts a join attempt and returns an error if a rate limit is exceeded.
@@ -62,14 +46,10 @@ func (l *JoinRateLimiter) CheckAttempt(ctx context.Context) error {
 	if len(l.addrs) >= maxJoinAddrs {
 		l.pruneIdleAddrs(now)
 	}
-	addrBucket, ok := l.addrs[host].takeToken(now, addrJoinsPerSecond, AddrJoinBurst)
-	if ok || len(l.addrs) < maxJoinAddrs {
-		l.addrs[host] = addrBucket
+	if l.addrs[host] == nil {
+		l.addrs[host] = rate.NewLimiter(addrJoinsPerSecond, AddrJoinBurst)
 	}
-	if ok {
-		l.global, ok = l.global.takeToken(now, joinsPerSecond, joinsBurst)
-	}
-	if !ok {
+	if !l.addrs[host].AllowN(now, 1) || !l.global.AllowN(now, 1) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "too many attempts to join the cluster").Hint("wait a few seconds and try again")
 	}
 	return nil
@@ -78,11 +58,7 @@ func (l *JoinRateLimiter) CheckAttempt(ctx context.Context) error {
 // pruneIdleAddrs drops the addresses whose buckets are full again. If an attacker keeps
 // maxJoinAddrs addresses busy, all per-address buckets are reset. The global limit still applies.
 func (l *JoinRateLimiter) pruneIdleAddrs(now time.Time) {
-	for host, k := range l.addrs {
-		if k.tokens+addrJoinsPerSecond*now.Sub(k.updated).Seconds() >= AddrJoinBurst {
-			delete(l.addrs, host)
-		}
-	}
+	maps.DeleteFunc(l.addrs, func(_ string, bucket *rate.Limiter) bool { return bucket.TokensAt(now) >= AddrJoinBurst })
 	if len(l.addrs) >= maxJoinAddrs {
 		clear(l.addrs)
 	}

@@ -3,6 +3,8 @@ package auth
 import (
 	"testing"
 	"time"
+
+	"golang.org/x/time/rate"
 )
 
 func TestJoinRateLimiterEnforcesBurstAndRefillRate(t *testing.T) {
@@ -28,7 +30,9 @@ func TestJoinRateLimiterEnforcesBurstAndRefillRate(t *testing.T) {
 		t.Errorf("CheckAttempt() admitted %d attempts after the clock moved backward, want 0", got)
 	}
 	for i := range 2 * maxJoinAddrs {
-		l.addrs[string(rune(i))] = tokenBucket{updated: now}
+		empty := rate.NewLimiter(addrJoinsPerSecond, AddrJoinBurst)
+		empty.AllowN(now, AddrJoinBurst)
+		l.addrs[string(rune(i))] = empty
 	}
 	admitted(1)
 	if len(l.addrs) > maxJoinAddrs {

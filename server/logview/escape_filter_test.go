@@ -2,6 +2,7 @@ package logview
 
 import (
 	"bytes"
+	"cmp"
 	"regexp"
 	"strings"
 	"testing"
@@ -53,7 +54,7 @@ func TestTaskOutputCannotInjectTerminalControls(t *testing.T) {
 			Labels: rapid.Bool().Draw(t, "labels"), Live: rapid.Bool().Draw(t, "live"), Raw: rapid.Bool().Draw(t, "raw")})
 		for _, chunk := range rapid.SliceOf(rapid.SliceOf(pieces)).Draw(t, "chunks") {
 			err := v.Print("", &pb.LogChunk{Rank: rapid.Int32Range(0, 1).Draw(t, "rank"), Stderr: rapid.Bool().Draw(t, "stderr"), Data: []byte(strings.Join(chunk, ""))})
-			if err = firstError(err, v.Refresh()); err != nil {
+			if err = cmp.Or(err, v.Refresh()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -70,7 +71,7 @@ func TestEscapeFilterAppliesToTerminalsButNotPipes(t *testing.T) {
 	const text = "a\x1b]52;c;aGk=\a\xff\n"
 	var pipe, terminal bytes.Buffer
 	v := NewTextPrinter(Options{Out: &pipe, Err: &terminal, ErrTTY: true, Live: true})
-	err := firstError(v.Print("", &pb.LogChunk{Data: []byte(text)}), v.Print("", &pb.LogChunk{Data: []byte(text), Stderr: true}), v.Close())
+	err := cmp.Or(v.Print("", &pb.LogChunk{Data: []byte(text)}), v.Print("", &pb.LogChunk{Data: []byte(text), Stderr: true}), v.Close())
 	if err != nil || pipe.String() != text || terminal.String() != "a\ufffd\n" {
 		t.Errorf("the pipe received %q and the terminal %q (error %v), want raw output in the pipe and filtered output on the terminal", &pipe, &terminal, err)
 	}

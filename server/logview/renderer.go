@@ -2,6 +2,7 @@ package logview
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -147,11 +148,11 @@ func (t *ttyRenderer) erasePartialLines() error {
 }
 
 func (t *ttyRenderer) renderCompleteLine(s *taskStream, r *terminalRow, _ bool) error {
-	return firstError(t.erasePartialLines(), t.write(s.dst, s.label, r.text(), "\n"))
+	return cmp.Or(t.erasePartialLines(), t.write(s.dst, s.label, r.text(), "\n"))
 }
 
 func (t *ttyRenderer) renderMessage(w io.Writer, text string) error {
-	return firstError(t.erasePartialLines(), t.write(w, text, "\n"))
+	return cmp.Or(t.erasePartialLines(), t.write(w, text, "\n"))
 }
 
 func (t *ttyRenderer) renderPartialLines(streams []*taskStream, _ int) error {
@@ -183,7 +184,7 @@ func (t *ttyRenderer) renderPartialLines(streams []*taskStream, _ int) error {
 	if len(lines) == 0 {
 		return err
 	}
-	return firstError(err, t.write(dst, text))
+	return cmp.Or(err, t.write(dst, text))
 }
 
 // truncateToColumns returns the row cut to a width. It keeps the start of a progress bar, and the

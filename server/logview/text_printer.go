@@ -4,6 +4,7 @@
 package logview
 
 import (
+	"cmp"
 	"io"
 	"os"
 	"slices"
@@ -160,16 +161,16 @@ func (p *TextPrinter) Print(replica string, c *pb.LogChunk) error {
 	}
 	err := s.write(data, p.tick, s.emitRow)
 	if c.End {
-		err = firstError(err, s.emitAllRows(s.emitRow))
+		err = cmp.Or(err, s.emitAllRows(s.emitRow))
 		if other != nil {
-			err = firstError(err, other.emitAllRows(other.emitRow))
+			err = cmp.Or(err, other.emitAllRows(other.emitRow))
 		}
 	}
 	if c.TimeMs > p.logMS+refreshInterval.Milliseconds() {
 		p.logMS = c.TimeMs
-		err = firstError(err, p.advanceTick())
+		err = cmp.Or(err, p.advanceTick())
 	}
-	return firstError(err, p.flush())
+	return cmp.Or(err, p.flush())
 }
 
 // Enabled reports whether the options need line timestamps.
@@ -282,7 +283,7 @@ func (p *TextPrinter) PrintMessage(text string) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return firstError(p.err.renderMessage(p.opts.Err, text), p.flush())
+	return cmp.Or(p.err.renderMessage(p.opts.Err, text), p.flush())
 }
 
 // Refresh advances the tick and displays unterminated lines.
@@ -290,11 +291,11 @@ func (p *TextPrinter) Refresh() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	err := p.advanceTick()
-	err = firstError(err, p.out.renderPartialLines(p.streamsForRenderer(p.out), p.tick))
+	err = cmp.Or(err, p.out.renderPartialLines(p.streamsForRenderer(p.out), p.tick))
 	if p.err != p.out {
-		err = firstError(err, p.err.renderPartialLines(p.streamsForRenderer(p.err), p.tick))
+		err = cmp.Or(err, p.err.renderPartialLines(p.streamsForRenderer(p.err), p.tick))
 	}
-	return firstError(err, p.flush())
+	return cmp.Or(err, p.flush())
 }
 
 func (p *TextPrinter) streamsForRenderer(where renderer) (streams []*taskStream) {
@@ -332,9 +333,9 @@ func (p *TextPrinter) Close() (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range p.streams {
-		err = firstError(err, s.emitAllRows(s.emitRow))
+		err = cmp.Or(err, s.emitAllRows(s.emitRow))
 	}
-	return firstError(err, p.flush())
+	return cmp.Or(err, p.flush())
 }
 
 // FinishReplica prints the unterminated lines of a replica or array job and frees its streams,
@@ -346,18 +347,9 @@ func (p *TextPrinter) FinishReplica(replica string) (err error) {
 		if s.key.replica != replica {
 			return false
 		}
-		err = firstError(err, s.emitAllRows(s.emitRow))
+		err = cmp.Or(err, s.emitAllRows(s.emitRow))
 		delete(p.streamsByKey, s.key)
 		return true
 	})
-	return firstError(err, p.flush())
-}
-
-func firstError(errs ...error) error {
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return cmp.Or(err, p.flush())
 }

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
@@ -153,11 +154,7 @@ func forgetFinished(byKey map[string]*progress, due []upload) {
 	for _, u := range due {
 		isDue[u.key] = true
 	}
-	for key, p := range byKey {
-		if p.cancel == nil && !isDue[key] {
-			delete(byKey, key)
-		}
-	}
+	maps.DeleteFunc(byKey, func(key string, p *progress) bool { return p.cancel == nil && !isDue[key] })
 }
 
 // run runs an upload or a sweep. try selects other nodes for a retry.

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"mime"
 	"net/http"
 	"path"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -261,9 +263,7 @@ func (a *apiRequest) unknownParamError(to protoreflect.Message, name string) err
 			known = append(known, string(field.Name()))
 		}
 	}
-	for extra := range a.extraParams {
-		known = append(known, extra)
-	}
+	known = slices.AppendSeq(known, maps.Keys(a.extraParams))
 	switch near, _ := jobspec.SuggestField(name, known); {
 	case a.route.hasBody && !a.isJobFile:
 		return f.Hint("send the fields of this request in the body, not as query parameters")

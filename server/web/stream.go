@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -56,12 +57,8 @@ type streamWriter struct {
 
 // acceptsContentType reports whether the request's Accept header contains any of kinds.
 func acceptsContentType(r *http.Request, kinds ...string) bool {
-	for _, kind := range kinds {
-		if strings.Contains(strings.ToLower(r.Header.Get("Accept")), kind) {
-			return true
-		}
-	}
-	return false
+	accepted := strings.ToLower(r.Header.Get("Accept"))
+	return slices.ContainsFunc(kinds, func(kind string) bool { return strings.Contains(accepted, kind) })
 }
 
 func newStreamWriter(w http.ResponseWriter, kind string) *streamWriter {

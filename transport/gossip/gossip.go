@@ -10,13 +10,14 @@ package gossip
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
-	"sort"
 	"sync"
 	"time"
 
@@ -224,12 +225,7 @@ func (g *Gossip) Join(addrs []string) (int, error) {
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	out := make([]Member, 0, len(g.members))
-	for _, m := range g.members {
-		out = append(out, m)
-	}
-	sort.Slice(out, func(i, j int) bool { return out[i].ID < out[j].ID })
-	return out
+	return slices.SortedFunc(maps.Values(g.members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 }
 
 // Events returns a channel that delivers changes of other members in order. Close closes the

@@ -3,7 +3,9 @@ package savetree
 import (
 	"fmt"
 	"io/fs"
+	"maps"
 	"path"
+	"slices"
 
 	"llmos/transport/chunk"
 )
@@ -55,11 +57,7 @@ func (x *Index) Compose(parts []*chunk.Manifest, top string) (*chunk.Manifest, [
 	if len(pieces) == 0 {
 		pieces[name] = chunk.Piece{Path: name, Mode: 0o755}
 	}
-	list := make([]chunk.Piece, 0, len(pieces))
-	for _, piece := range pieces {
-		list = append(list, piece)
-	}
-	return chunk.Compose(list)
+	return chunk.Compose(slices.Collect(maps.Values(pieces)))
 }
 
 // FilesByPath returns the files of all entries.

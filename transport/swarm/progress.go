@@ -1,7 +1,9 @@
 package swarm
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -31,20 +33,14 @@ type Progress struct {
 // FetchProgress returns the progress of all running fetches, oldest first.
 func (s *Swarm) FetchProgress() []Progress {
 	s.mu.Lock()
-	running := make([]*activeFetch, 0, len(s.fetches))
-	for _, f := range s.fetches {
-		running = append(running, f)
-	}
+	running := slices.Collect(maps.Values(s.fetches))
 	s.mu.Unlock()
 	out := make([]Progress, 0, len(running))
 	for _, f := range running {
 		out = append(out, f.progress())
 	}
 	slices.SortFunc(out, func(a, b Progress) int {
-		if c := a.Since.Compare(b.Since); c != 0 {
-			return c
-		}
-		return slices.Compare(a.Content[:], b.Content[:])
+		return cmp.Or(a.Since.Compare(b.Since), slices.Compare(a.Content[:], b.Content[:]))
 	})
 	return out
 }
