@@ -195,7 +195,8 @@ func TestEndlessSMTPGreetingIsRejected(t *testing.T) {
 		}
 	}()
 	sender := &Sender{hostName: func(context.Context) string { return "head" }}
-	err = sender.sendEmail(t.Context(), &pb.SMTPServer{Address: listener.Addr().String(), From: "llmos@example.com"}, "ann@example.com", Message{})
+	server := &pb.SMTPServer{Address: listener.Addr().String(), From: "llmos@example.com"}
+	err = sender.sendEmail(t.Context(), server, "ann@example.com", Message{})
 	if err == nil || !strings.Contains(err.Error(), "the response was invalid") {
 		t.Errorf("sendEmail() = %.200v, want an error about the response", err)
 	}
