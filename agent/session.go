@@ -405,6 +405,9 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		if w.GetClusterId() != l.clusterID {
 			return fmt.Errorf("server %s belongs to cluster %s, but this node belongs to cluster %s", l.addr, w.GetClusterId(), l.clusterID)
 		}
+		if compat.Release(w.GetProtocol()) < compat.PreviousRelease {
+			return compat.OutdatedPeerError("the server")
+		}
 		if err := l.fence.Observe(l.addr, compat.NewGeneration(w.GetGeneration(), w.GetGenerationTag())); errors.Is(err, serverconn.ErrNewGeneration) {
 			l.addrBook.saveServerAddrs(w.GetServerAddrs())
 			return errRestart // gossip must restart with the new generation
@@ -468,6 +471,11 @@ func (l *leaderSession) handleDesiredState(d *pb.Desired) error {
 	}
 	if seen := l.supervisor.seenIndex.Load(); d.GetFull() && d.GetIndex() < seen {
 		return fmt.Errorf("the server sent the desired state at index %d, but this node has seen index %d: %w", d.GetIndex(), seen, errStaleServer)
+	}
+	for _, a := range d.GetAssignments() {
+		if a.GetCheckpoint() != nil && !a.GetRestoredSaves() { // such a cluster would misread this node's checkpoints
+			return compat.OutdatedPeerError("the cluster's state version")
+		}
 	}
 	l.hasFullDesiredState = true
 	if d.GetFull() {

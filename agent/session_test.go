@@ -106,10 +106,15 @@ func startFakeServer(t *testing.T) (*fakeServer, string) {
 }
 
 func (p *fakeSession) sendWelcome(addrs ...string) {
-	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{ClusterId: "c-1", LeaderId: "s-1", HeartbeatMs: 30, ServerAddrs: addrs}}}
+	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{Protocol: compat.ProtocolVersion, ClusterId: "c-1", LeaderId: "s-1", HeartbeatMs: 30, ServerAddrs: addrs}}}
 }
 
 func (p *fakeSession) sendDesiredState(index uint64, full bool, assignments ...*pb.Assignment) {
+	for _, a := range assignments {
+		if a.Checkpoint != nil && !a.RestoredSaves { // an earlier message may still be reading the assignment
+			a.RestoredSaves = true
+		}
+	}
 	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: &pb.Desired{Index: index, Full: full, Assignments: assignments}}}
 }
 
@@ -278,11 +283,34 @@ func TestAgentRejectsServerOfOtherCluster(t *testing.T) {
 	r := newTestAgent(t, t.TempDir())
 	startSessionManager(t, r, &serverAddrBook{joinAddrs: []string{addr}})
 	p := waitForSession(t, server)
-	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{ClusterId: "c-other", HeartbeatMs: 1000}}}
+	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{Protocol: compat.ProtocolVersion, ClusterId: "c-other", HeartbeatMs: 1000}}}
 	p.sendDesiredState(1, true, shellTask(firstTaskID, "echo ran"))
 	waitForSession(t, server)
 	if known, _ := r.journal.Assignments(); len(known) != 0 {
 		t.Fatalf("the journal has the assignments %v from another cluster, want none", known)
+	}
+}
+
+func TestAgentRejectsOutdatedCluster(t *testing.T) {
+	for name, protocol := range map[string]uint32{"servers of 0.9.0": 2, "servers of 0.10.0 at state version 9": 3} {
+		t.Run(name, func(t *testing.T) {
+			server, addr := startFakeServer(t)
+			r := newTestAgent(t, t.TempDir())
+			startSessionManager(t, r, &serverAddrBook{joinAddrs: []string{addr}})
+			p := waitForSession(t, server)
+			task := shellTask(firstTaskID, "echo ran")
+			if protocol == 3 {
+				task.Checkpoint = &pb.CheckpointSpec{}
+			}
+			welcome := &pb.Welcome{Protocol: protocol, ClusterId: "c-1", HeartbeatMs: 60_000}
+			desired := &pb.Desired{Index: 1, Full: true, Assignments: []*pb.Assignment{task}}
+			p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: welcome}}
+			p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: desired}}
+			waitForSession(t, server)
+			if known, _ := r.journal.Assignments(); len(known) != 0 {
+				t.Errorf("the journal has the assignments %v, want none", known)
+			}
+		})
 	}
 }
 

@@ -107,11 +107,10 @@ func runTrialInTempDir(cfg Config, command []string) (string, error) {
 	driver := exec.NewDriver(exec.DriverConfig{Self: cfg.Executable, Args: []string{"shim"}, NodeID: name, Log: slog.New(slog.DiscardHandler)})
 	defer driver.Close()
 	a := &pb.Assignment{
-		Task:        &pb.Task{Id: name + ".e1.r0", JobId: name, Epoch: 1},
-		Attempt:     &pb.Attempt{WorldSize: 1},
-		Role:        &pb.RoleSpec{Command: command},
-		Standing:    &pb.Standing{Confined: cfg.TaskUser != ""},
-		NestsJobDir: true,
+		Task:     &pb.Task{Id: name + ".e1.r0", JobId: name, Epoch: 1},
+		Attempt:  &pb.Attempt{WorldSize: 1},
+		Role:     &pb.RoleSpec{Command: command},
+		Standing: &pb.Standing{Confined: cfg.TaskUser != ""},
 	}
 	defer site.RemoveEmptyJobDir(a)
 	err = runToExit(site, driver, a)

@@ -109,7 +109,7 @@ func (p *treePlanner) isTreeDue() bool {
 	primary, newest := p.storedEntry(p.Index.Primary), p.newestSaveTime()
 	// Changes without a save count once the attempt has a save, or if the rank stores a part anyway.
 	// The last part of a successful rank joins the later saves of the other ranks, so it must be up to date.
-	hasLastPart := p.obs.Task == TaskSucceeded && p.InGang && p.ReportsRestored && p.HasStoredTree
+	hasLastPart := p.obs.Task == TaskSucceeded && p.InGang && p.HasStoredTree
 	isRecording := newest > 0 || p.obs.Leader != nil || p.mustStorePart(p.obs) || hasLastPart
 	amends := func(at int64) bool {
 		switch {

@@ -75,9 +75,6 @@ func (t *TreeTracker) hasOnlyRestoredFiles() bool {
 // rank, and otherwise nil. It needs no scan, so a rank whose directory cannot be stored still contributes
 // its restored files.
 func (t *TreeTracker) PlanRestoredPart(c TreeCopier, obs *Observation) *TreePlan {
-	if t.PerRank && !t.IsAuxiliary && !t.ReportsRestored { // without a save of this rank, no step is usable
-		return nil
-	}
 	var plan *TreePlan
 	switch {
 	case !t.hasOnlyRestoredFiles() && !t.OwesPart:
@@ -104,7 +101,7 @@ func (t *TreeTracker) PlanRestoredPart(c TreeCopier, obs *Observation) *TreePlan
 
 // owesPart reports whether a save of another rank is unusable until this rank has stored a part.
 func (t *TreeTracker) owesPart(obs *Observation) bool {
-	wroteShard := t.ReportsRestored && t.InGang && len(t.RestoredSeries) > 0 && !obs.OnlyAnnounced
+	wroteShard := t.InGang && len(t.RestoredSeries) > 0 && !obs.OnlyAnnounced
 	return t.OwesPart || wroteShard && !t.HasStoredTree
 }
 
@@ -119,7 +116,7 @@ func (t *TreeTracker) mustStorePart(obs *Observation) bool {
 	case obs.Task == TaskRunning || !t.OwesPart:
 		return false
 	}
-	return !t.WroteLatestSave || obs.Task == TaskSucceeded && t.ReportsRestored
+	return !t.WroteLatestSave || obs.Task == TaskSucceeded
 }
 
 // storeHasOwnFiles reports whether the node's stores have all files that the rank includes in its parts.
@@ -135,7 +132,7 @@ func (t *TreeTracker) storeHasOwnFiles(c TreeCopier) bool {
 			}
 		}
 	}
-	return t.ReportsRestored
+	return true
 }
 
 // PlanOwedPart returns a tree of all restored files that the rank keeps, or nil if the rank owes no part.

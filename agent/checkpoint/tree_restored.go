@@ -57,7 +57,7 @@ func (t *TreeTracker) listRestoredSaves(saves []TreeSave) (restored []TreeSave) 
 // describeRestoredSave sets the level of a plan, and adds the restored saves that have no successor.
 func (t *TreeTracker) describeRestoredSave(plan *TreePlan) {
 	plan.Level = plan.Primary.Level
-	if !t.ReportsRestored || !t.InGang {
+	if !t.InGang {
 		return
 	}
 	plan.RestoredEntry = plan.Primary.Inherited
@@ -78,7 +78,7 @@ func (t *TreeTracker) isOwnShard(e *savetree.Entry) bool {
 	switch {
 	case t.Rank == 0:
 		return false
-	case !t.ReportsRestored || t.RestoredFiles == 0:
+	case t.RestoredFiles == 0:
 		return !e.Inherited
 	case len(t.RestoredSeries) > 0:
 		return !e.Inherited || e.WrittenFiles > 0
@@ -120,7 +120,7 @@ func (t *TreeTracker) dateRestoredSaves(plan *TreePlan, obs *Observation) {
 // takesLeadBack reports whether the rank's part must lead although it has no new save. Another rank leads
 // with the restored save, and that rank's steps would disappear at this rank's next save.
 func (t *TreeTracker) takesLeadBack(obs *Observation) bool {
-	return t.ReportsRestored && t.wasLeading() && obs.Leader != nil && obs.Leader.RestoredEntry
+	return t.wasLeading() && obs.Leader != nil && obs.Leader.RestoredEntry
 }
 
 // wasLeading reports whether the rank is expected to lead once all ranks have saved.

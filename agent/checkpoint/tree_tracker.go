@@ -24,14 +24,11 @@ type TreeTracker struct {
 
 // TreeOptions describes the task of a TreeTracker.
 type TreeOptions struct {
-	Rank        int32
-	Keep        int  // the number of saves to keep of a series from which the script never deletes
-	InGang      bool // the job has other ranks
-	InMemory    bool // only the latest save of each series is kept
-	PerRank     bool // the job says that every rank saves
-	IsAuxiliary bool // the rank need not save, even with PerRank
-	// The servers match restored saves; see Assignment.restored_saves.
-	ReportsRestored bool
+	Rank     int32
+	Keep     int  // the number of saves to keep of a series from which the script never deletes
+	InGang   bool // the job has other ranks
+	InMemory bool // only the latest save of each series is kept
+	PerRank  bool // the job says that every rank saves
 }
 
 // trackerState is the part of a TreeTracker that survives a restart of the agent.

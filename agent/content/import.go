@@ -84,11 +84,7 @@ func (s *Service) addRemoteContent(stream grpc.ServerStream, req *pb.FetchConten
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	queue := req.GetAsQueue()
-	if req.GetUploader() == nil { // a server of an earlier release does not tell what the user may read
-		queue = ""
-	}
-	dest := s.manager.Store.BeginImport(dir, queue, clienttransfer.UploaderFromProto(req.GetUploader()))
+	dest := s.manager.Store.BeginImport(dir, req.GetAsQueue(), clienttransfer.UploaderFromProto(req.GetUploader()))
 	name, err := remote.Download(stream.Context(), dest)
 	if err != nil {
 		return nil, err

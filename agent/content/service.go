@@ -142,9 +142,10 @@ func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (
 	if req.GetVerify() {
 		s.manager.Store.MarkSuspect(d)
 	}
-	verified, err := s.checkUploader(d, req.GetUploaderId())
-	if err != nil {
-		return nil, err
+	uploader := req.GetUploaderId()
+	if uploader != "" && !s.manager.Store.HasProof(d, uploader) { // the error must not reveal whether the node stores the content
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no recent upload of this content from you", s.manager.site.NodeName).
+			Hint("upload the files with llmos data push")
 	}
 	if !s.manager.Store.Has(d) {
 		return nil, s.toAPIError(chunk.ErrNotFound)
@@ -154,22 +155,6 @@ func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (
 		return nil, s.toAPIError(err)
 	}
 	stat := manifestToStat(m)
-	stat.UploaderVerified = verified
+	stat.UploaderVerified = uploader != ""
 	return stat, nil
-}
-
-// checkUploader reports whether the store has a proof that uploader has the content d. The result
-// is false without an error if uploader is empty, or if a server of an earlier release relayed an
-// upload of d. The error is the same whether or not the node stores the content.
-func (s *Service) checkUploader(d checkpoint.Digest, uploader string) (verified bool, err error) {
-	switch {
-	case uploader == "":
-		return false, nil
-	case s.manager.Store.HasProof(d, uploader):
-		return true, nil
-	case s.manager.Store.HasProof(d, chunk.UnknownUploader):
-		return false, nil
-	}
-	return false, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no recent upload of this content from you", s.manager.site.NodeName).
-		Hint("upload the files with llmos data push")
 }

@@ -17,7 +17,7 @@ import (
 // finish after the last installer has run.
 func (b *builder) interceptWheelBuilds(ctx context.Context, project string) (finish func() error, err error) {
 	scratch := b.scratch
-	// The CLI of an earlier release reports no versions.
+	// If the job reports no version of its secrets, no other build can reuse a wheel that depends on them.
 	secretsVersion := cmp.Or(b.Variables[envspec.SecretsVariable], rand.Text())
 	b.wheels = &wheelServer{
 		dir:          filepath.Join(scratch, "hook"),

@@ -7,8 +7,7 @@ import (
 	"strings"
 )
 
-// OptionsEnv is the environment variable in which a build job receives its Options as JSON. The build
-// command of the release with state version 7 ignores the variable.
+// OptionsEnv is the environment variable in which a build job receives its Options as JSON.
 const OptionsEnv = "BUILD_OPTIONS_FOR_LLMOS" // a job cannot set a name that starts with LLMOS_
 
 // Options are the settings of a build, apart from the dependency file and the setup script.

@@ -8,10 +8,8 @@ import (
 	"time"
 )
 
-const (
-	reuseArg        = "again" // reuseArg, passed after the flags, lets a shim run another task when a task ends. Shims from releases without reuse ignore the argument.
-	maxTasksPerShim = 1000    // maxTasksPerShim limits shim reuse, because the counter in cgroup.NextGroupName has three digits.
-)
+// maxTasksPerShim limits shim reuse, because the counter in cgroup.NextGroupName has three digits.
+const maxTasksPerShim = 1000
 
 // agentConn is the shim's end of the socket inherited from the agent. The agent sends a task
 // directory, then control requests for that task. After the shim reports that it is idle, the agent

@@ -176,7 +176,7 @@ func (d *Driver) shimCommand(path, slot, namespaceRole string) *osexec.Cmd {
 	if namespaceRole != "" {
 		args = append(args, "-"+namespaceFlag+"="+namespaceRole)
 	}
-	cmd := osexec.Command(path, append(args, reuseArg)...)
+	cmd := osexec.Command(path, args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), cgroup.SingleProcEnv}, d.cfg.Env...)
 	cmd.Dir = "/"
 	if d.errLog != nil {

@@ -88,7 +88,7 @@ func ShimMain(args []string) int {
 		}
 		s.forkThread = f
 		code, free := s.runTask(d, unsynced)
-		if !free || flags.Arg(0) != reuseArg || n == maxTasksPerShim {
+		if !free || n == maxTasksPerShim {
 			return code
 		}
 		<-f.ready // the first fork thread has finished reading group

@@ -26,7 +26,7 @@ type Task struct {
 	// Attempt is the same for the tasks of one attempt of a job. See AttemptKey.
 	Attempt string
 	Env     []string
-	Context *pb.HookContext // nil if the servers predate the message
+	Context *pb.HookContext
 }
 
 // pendingEpilog is an epilog that has not succeeded yet, with the tasks that it follows. Its name is

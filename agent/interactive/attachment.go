@@ -79,7 +79,7 @@ func (a *attachment) nextOutput() (out *pb.ExecOutput, written bool) {
 		case len(a.injectedOutput) > 0:
 			text := a.injectedOutput[:min(len(a.injectedOutput), maxMessageBytes)]
 			a.injectedOutput = a.injectedOutput[len(text):]
-			if t.id == "" { // the client may be too old to support Screen messages
+			if t.id == "" { // without a session to resume, clients such as ssh and the console read only Stdout
 				return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: text}}, false
 			}
 			return &pb.ExecOutput{Output: &pb.ExecOutput_Screen{Screen: text}}, false

@@ -5,6 +5,9 @@ import (
 	"log/slog"
 	"strings"
 	"time"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
 )
 
 const (
@@ -46,6 +49,8 @@ func (o *OutageTracker) recoveryHint() string {
 		message = o.err.Error()
 	}
 	switch {
+	case o.err != nil && fault.Kind(o.err) == pb.ErrorKind_ERROR_KIND_OUTDATED:
+		return "Upgrade the servers before the agents"
 	case strings.Contains(message, x509.UnknownAuthorityError{}.Error()):
 		return "The cluster's certificate authority was replaced while the node was offline. Start the agent with a new token; to create a token, run: llmos token create --role agent"
 	case strings.Contains(message, badCertificateMessage):

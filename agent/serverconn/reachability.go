@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"llmos/agent/nodestatus"
 	"llmos/agent/tasknet"
@@ -46,7 +44,7 @@ type ReachabilityMonitor struct {
 }
 
 // CheckIfDue requests a callback from the server on conn if a check is due, and stores the result
-// in the node record. With an older server that lacks the RPC, the agent counts as reachable.
+// in the node record.
 // A check is always due before the first result, because the node would register as reachable.
 func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientConn) {
 	if m.hasResult.Load() && !m.isCheckDue() {
@@ -59,7 +57,7 @@ func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientC
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
 	resp, err := pb.NewSessionServiceClient(conn).CallBack(ctx, &pb.CallBackRequest{Addr: node.GetAddr()})
-	if err != nil && status.Code(err) != codes.Unimplemented {
+	if err != nil {
 		return // keep the previous result until the next check
 	}
 	m.recordResult(node, resp.GetUnreached(), isBehindNAT(ctx, node, m.Port.Addr().Port))

@@ -44,7 +44,7 @@ func (l *reverseListener) dialIfAbsent(ctx context.Context, addr string, creds *
 		return
 	}
 	conn, err := transport.DialMember(ctx, addr, transport.ProtoCallback, creds, pb.MemberRole_MEMBER_ROLE_SERVER, "")
-	if err != nil { // includes older servers that do not support ProtoCallback
+	if err != nil {
 		l.markClosed(addr)
 		return
 	}

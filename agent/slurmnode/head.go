@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// defaultGrace applies if an older server or node sends no grace period.
+	// defaultGrace applies if the job has no grace period.
 	defaultGrace = 30 * time.Second
 
 	ownerTimeout      = time.Minute // an allocation ends if its command is disconnected for this long

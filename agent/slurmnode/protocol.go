@@ -51,7 +51,7 @@ type request struct {
 
 	// Requests to any rank.
 	Launch          *launchRequest
-	ContainerLaunch *launchRequest // separate, so that an older node rejects it and does not ignore the container
+	ContainerLaunch *launchRequest // replaces Launch for tasks that run in a container
 	SignalTasks     *Signal
 	Rank            *rankRequest
 	Dismiss         bool

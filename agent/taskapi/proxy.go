@@ -163,8 +163,8 @@ func (t *TaskSocket) tryProxyToCluster(w http.ResponseWriter, r *http.Request) b
 	return true
 }
 
-// serveGRPC proxies a gRPC call to ClusterService and rejects all other services. An older server
-// ignores the task ID and would authorize the call as coming from the agent.
+// serveGRPC proxies a gRPC call to ClusterService and rejects all other services. The proxy
+// connects with the agent's certificate, which those services accept.
 func (p *clusterProxy) serveGRPC(w http.ResponseWriter, req *http.Request) {
 	if !strings.HasPrefix(req.URL.Path, clusterServicePrefix) {
 		denied := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task is not allowed to call %s", fault.Quoted(req.URL.Path))

@@ -112,7 +112,7 @@ func TestAMDPartitionsAreNumberedByAccess(t *testing.T) {
 }
 
 // TestLocalPeerGPUsAreExposedOnlyIfServerListsThem checks that a rank gets the device files of its
-// local peers. An older server does not list those devices, and the rank then gets only its own.
+// local peers. If the assignment lists no such devices, the rank gets only its own.
 func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
 	s, _ := newSiteWithGPUs(t)
 	a := shellTask(t, firstAttemptTaskID, "")

@@ -198,19 +198,13 @@ func (s Site) setCheckpointEnv(a *pb.Assignment, set func(name, value string)) {
 	set("LLMOS_CHECKPOINT_DIR", dir)
 }
 
-// setArrayEnv sets the index and bounds for an array task. If ArrayMax is 0, either 0 is the only
-// index or the server is older and numbers arrays from 0. The highest index is count-1 in both
-// cases.
+// setArrayEnv sets the index and bounds for an array task.
 func setArrayEnv(a *pb.Assignment, set func(name, value string)) {
 	if count := a.GetArrayCount(); count > 0 {
 		set("LLMOS_ARRAY_INDEX", strconv.Itoa(int(a.GetArrayIndex())))
 		set("LLMOS_ARRAY_COUNT", strconv.Itoa(int(count)))
 		set("LLMOS_ARRAY_MIN", strconv.Itoa(int(a.GetArrayMin())))
-		highest := a.GetArrayMax()
-		if highest == 0 {
-			highest = count - 1
-		}
-		set("LLMOS_ARRAY_MAX", strconv.Itoa(int(highest)))
+		set("LLMOS_ARRAY_MAX", strconv.Itoa(int(a.GetArrayMax())))
 	}
 }
 

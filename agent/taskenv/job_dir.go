@@ -153,9 +153,6 @@ func (s Site) placeJobDir(a *pb.Assignment) (isNested bool, err error) {
 
 // prefersNestedJobDir reports where a job without an entry in taskfs.JobsDirName gets its directory.
 func (s Site) prefersNestedJobDir(a *pb.Assignment, topLevel string) bool {
-	if !a.GetNestsJobDir() {
-		return false
-	}
 	if _, err := os.Lstat(topLevel); err == nil {
 		// An agent of an earlier release may have created the directory for an earlier attempt.
 		_, notDir := lstatDir(topLevel)

@@ -21,13 +21,12 @@ func newSharedSite(t *testing.T) Site {
 	return Site{TasksDir: t.TempDir(), SharedDir: taskfs.ResolveTrusted(shared), SharedEntries: &SharedEntries{}, TaskUser: "nobody"}
 }
 
-func prepareInSharedDir(t *testing.T, s Site, id string, nests bool) (*pb.Assignment, exec.Spec) {
+func prepareInSharedDir(t *testing.T, s Site, id string) (*pb.Assignment, exec.Spec) {
 	t.Helper()
 	job, suffix, _ := strings.Cut(id, ".")
 	a := shellTask(t, "j-1."+suffix, "true")
 	a.Task.Id = id
 	a.Task.JobId = job
-	a.NestsJobDir = nests
 	spec, err := s.Prepare(a, 1)
 	if err != nil {
 		t.Fatal(err)
@@ -35,25 +34,31 @@ func prepareInSharedDir(t *testing.T, s Site, id string, nests bool) (*pb.Assign
 	return a, spec
 }
 
+// prepareWithoutSandbox prepares a task on a node that does not hide the directories of other jobs.
+func prepareWithoutSandbox(t *testing.T, s Site, id string) {
+	t.Helper()
+	s.SharedEntries = nil
+	prepareInSharedDir(t, s, id)
+}
+
 func TestJobKeepsItsDirectoryAcrossAttemptsAndUpgrades(t *testing.T) {
 	s := newSharedSite(t)
 	if err := errors.Join(os.Mkdir(s.SharedDir+"/released-1", 0o750), os.Mkdir(s.SharedDir+"/llama-3", 0o750)); err != nil {
 		t.Fatal(err)
 	}
+	prepareWithoutSandbox(t, s, "mixed-2.e1.r0")
 	for _, c := range []struct {
-		task  string
-		nests bool
-		want  string
+		task string
+		want string
 	}{
-		{"released-1.e2.r0", true, "released-1"},
-		{"mixed-2.e1.r0", false, "mixed-2"},
-		{"mixed-2.e1.r1", true, "mixed-2"},
-		{"llama-3.e1.r0", true, ".llmos-jobs/llama-3"},
-		{"llama-3.e2.r0", true, ".llmos-jobs/llama-3"},
-		{"new-4.e1.r0", true, ".llmos-jobs/new-4"},
-		{"new-4.e2.r0", false, ".llmos-jobs/new-4"},
+		{"released-1.e2.r0", "released-1"},
+		{"mixed-2.e1.r1", "mixed-2"},
+		{"llama-3.e1.r0", ".llmos-jobs/llama-3"},
+		{"llama-3.e2.r0", ".llmos-jobs/llama-3"},
+		{"new-4.e1.r0", ".llmos-jobs/new-4"},
+		{"new-4.e2.r0", ".llmos-jobs/new-4"},
 	} {
-		_, spec := prepareInSharedDir(t, s, c.task, c.nests)
+		_, spec := prepareInSharedDir(t, s, c.task)
 		if want := filepath.Join(s.SharedDir, c.want); spec.JobDir != want || !slices.Contains(spec.Env, "LLMOS_JOB_DIR="+want) {
 			t.Errorf("task %s has the job directory %s, want %s", c.task, spec.JobDir, want)
 		}
@@ -67,7 +72,7 @@ func TestJobDirNeedsNoChangeOfOwner(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run tasks as another user")
 	}
-	_, spec := prepareInSharedDir(t, newSharedSite(t), "j-1.e1.r0", true)
+	_, spec := prepareInSharedDir(t, newSharedSite(t), "j-1.e1.r0")
 	info, err := os.Stat(spec.JobDir)
 	if err != nil || taskfs.Owner(info) == 0 || slices.Contains(spec.OwnedPaths, spec.JobDir) {
 		t.Errorf("Stat() returned %v and OwnedPaths = %q, want a job directory that already belongs to the user", err, spec.OwnedPaths)
@@ -76,14 +81,14 @@ func TestJobDirNeedsNoChangeOfOwner(t *testing.T) {
 
 func TestOnlyUnpublishedJobDirsAreHidden(t *testing.T) {
 	s := newSharedSite(t)
-	prepareInSharedDir(t, s, "other-1.e1.r0", true)
-	prepareInSharedDir(t, s, "mixed-2.e1.r0", false)
-	_, published := prepareInSharedDir(t, s, "published-4.e1.r0", true)
+	prepareInSharedDir(t, s, "other-1.e1.r0")
+	prepareWithoutSandbox(t, s, "mixed-2.e1.r0")
+	_, published := prepareInSharedDir(t, s, "published-4.e1.r0")
 	if err := errors.Join(os.Chmod(published.JobDir, 0o755), os.Mkdir(s.SharedDir+"/llama-3", 0o750)); err != nil {
 		t.Fatal(err)
 	}
 	s.SharedEntries = &SharedEntries{}
-	a, spec := prepareInSharedDir(t, s, "own-5.e1.r0", true)
+	a, spec := prepareInSharedDir(t, s, "own-5.e1.r0")
 	if want := []string{s.jobsDir(), s.SharedDir + "/mixed-2"}; !slices.Equal(spec.OtherHiddenDirs, want) || !slices.Contains(spec.VisiblePaths, published.JobDir) {
 		t.Errorf("the sandbox hides %q except for %q, want %q except for the published directory", spec.OtherHiddenDirs, spec.VisiblePaths, want)
 	}
@@ -129,7 +134,7 @@ func TestEveryRankTransfersJobDirThatRootCreated(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, id := range []string{"j-1.e1.r0", "j-1.e1.r1", "j-1.e2.r0"} {
-		_, spec := prepareInSharedDir(t, s, id, true)
+		_, spec := prepareInSharedDir(t, s, id)
 		if !slices.Contains(spec.OwnedPaths, spec.JobDir) {
 			t.Errorf("OwnedPaths of %s = %q, want the job directory", id, spec.OwnedPaths)
 		}
@@ -146,7 +151,7 @@ func TestSharedDirInWhichOnlyJobsDirIsWritable(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.Chmod(s.SharedDir, 0o755) })
-	_, spec := prepareInSharedDir(t, s, "j-1.e1.r0", true)
+	_, spec := prepareInSharedDir(t, s, "j-1.e1.r0")
 	if want := s.jobsDir() + "/j-1"; spec.JobDir != want {
 		t.Errorf("JobDir = %s, want %s", spec.JobDir, want)
 	}

@@ -80,13 +80,12 @@ LLMOS_NODE_VARIABLES=NCCL_RAS_ADDR:1bxzdfj,UCX_TLS:1kqahmm,NCCL_CONF_FILE:1yvasj
 	}
 }
 
-// An array job's task gets its own index and the array's index range. An older server sends only
-// the count.
+// An array job's task gets its own index and the array's index range.
 func TestArrayJobEnvHasIndexAndRange(t *testing.T) {
 	for want, a := range map[string]*pb.Assignment{
 		"":                              {},
 		"INDEX=7 COUNT=3 MIN=3 MAX=10":  {ArrayIndex: 7, ArrayCount: 3, ArrayMin: 3, ArrayMax: 10},
-		"INDEX=2 COUNT=12 MIN=0 MAX=11": {ArrayIndex: 2, ArrayCount: 12},
+		"INDEX=2 COUNT=12 MIN=0 MAX=11": {ArrayIndex: 2, ArrayCount: 12, ArrayMax: 11},
 		"INDEX=0 COUNT=1 MIN=0 MAX=0":   {ArrayCount: 1},
 	} {
 		var got []string

@@ -66,7 +66,7 @@ func (g Generation) IsEarlierEpoch(epoch uint64) bool {
 const labelSeparator = "#"
 
 // QualifyName appends the generation to name, so that only members of the same generation recognize
-// each other. The first generation uses the plain name, for compatibility with older releases.
+// each other. The first generation uses the plain name.
 func (g Generation) QualifyName(name string) string {
 	if g.Number <= 1 {
 		return name

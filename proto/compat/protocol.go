@@ -37,7 +37,7 @@ const ChangedCodeMetadataKey = "llmos-changed-code"
 const NoticeMetadataKey = "llmos-notice-bin"
 
 // UnreachableMetadataKey is the gRPC metadata key in which an agent lists unreachable servers after
-// trying all other servers. A server that supports the key holds the request and responds as soon
+// trying all other servers. The server holds the request and responds as soon
 // as there is a new leader, so the agent need not poll.
 const UnreachableMetadataKey = "llmos-bereft"
 
@@ -63,6 +63,12 @@ func ReleaseOfVersion(version string) uint32 {
 		return 0
 	}
 	return minor
+}
+
+// OutdatedPeerError returns the error for a server or an agent of a release before PreviousRelease.
+func OutdatedPeerError(peer string) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "%s is older than llmos 0.%d", peer, PreviousRelease).
+		Hint("to finish the upgrade to llmos 0.%d, follow the output of: llmos upgrade", PreviousRelease)
 }
 
 // CheckClient returns an error if the values of ProtocolMetadataKey identify a release before

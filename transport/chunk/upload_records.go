@@ -19,8 +19,6 @@ const (
 	// ProofLifetime is how long a finished upload or import counts as proof that the user has the
 	// content.
 	ProofLifetime = time.Hour
-	// UnknownUploader is the ID of an uploader whom the server did not identify.
-	UnknownUploader = ""
 
 	sentLifetime     = 7 * 24 * time.Hour // how long an interrupted upload can be resumed
 	maxUploadRecords = 64                 // per content; the oldest records are deleted first

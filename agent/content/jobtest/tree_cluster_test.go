@@ -346,7 +346,7 @@ func (c *treeCluster) startAttemptOn(nodes []string, assign func(*state.State, *
 
 func (c *treeCluster) buildAssignment(st *state.State, task *pb.Task) *pb.Assignment {
 	job, attempt := st.Job(task.JobId), st.Attempt(task.JobId, task.Epoch)
-	a := &pb.Assignment{Task: task, Role: job.Spec.Roles[0], Attempt: attempt, Checkpoint: job.Spec.Checkpoint, CheckpointRevisions: true, RestoredSaves: true}
+	a := &pb.Assignment{Task: task, Role: job.Spec.Roles[0], Attempt: attempt, Checkpoint: job.Spec.Checkpoint}
 	holding := func(part *pb.Checkpoint) *pb.Holding {
 		return &pb.Holding{Checkpoint: part, Sources: []*pb.CheckpointSource{{NodeId: part.NodeIds[0]}}}
 	}

@@ -86,11 +86,8 @@ func (sv *Saver) storeAsNextRevision(f checkpointCandidate, key checkpoint.Key, 
 	savedMS := f.LastChange().UnixMilli()
 	earlier, found := sv.latestSaveOf(key.Step)
 	if found {
-		// Servers without revisions replace a record only with a later save.
-		savedMS = max(savedMS, earlier.SavedMS+1)
-		if sv.useRevisions {
-			key.Revision = earlier.Revision + 1
-		}
+		savedMS = max(savedMS, earlier.SavedMS+1) // the times of a step's revisions must increase
+		key.Revision = earlier.Revision + 1
 	}
 	ref, err := sv.storeInMemoryOrOnDisk(f, src, key, savedMS)
 	if err != nil || key.Revision == 0 || ref.Digest != earlier.Digest {

@@ -42,7 +42,6 @@ type Saver struct {
 	proof        string         // see checkpoint.Ref.Proof
 	baseKey      checkpoint.Key // key of the task's checkpoints, without the step
 	perRank      bool           // every rank saves its own shard
-	useRevisions bool           // the servers keep each save of a step separately
 	workDir      string         // the task's working directory
 	homeDir      string         // the task's private directory; empty if it is workDir
 	scanDir      string         // saver path of the checkpoint directory; empty disables scanning
@@ -149,7 +148,7 @@ func newSaver(ctx context.Context, mgr *content.Manager, a *pb.Assignment, watch
 	ctx, cancel := context.WithCancel(ctx)
 	sv := &Saver{manager: mgr, task: mgr.Task(a), ctx: ctx, cancel: cancel, ownerUID: -1, scanInterval: checkpointScanInterval,
 		startedAt: mgr.Site().PreparedAt(task.GetId()),
-		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: taskdir.SavesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
+		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: taskdir.SavesPerRank(spec),
 		proof:         hex.EncodeToString(a.GetCheckpointProof()),
 		baseKey:       checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()},
 		hostPath:      func(name string) string { return mgr.Site().CheckpointHostPath(a, name) },

@@ -306,7 +306,7 @@ func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 		failOnError(t, err)
 		s.manager.Store.Reserve = 0
 		s.assignment = &pb.Assignment{Task: &pb.Task{Id: "j-1.e1.r0", JobId: "j-1", Epoch: 1}, Role: &pb.RoleSpec{Workdir: filepath.Dir(s.dir)},
-			Checkpoint: &pb.CheckpointSpec{Path: "out"}, CheckpointRevisions: true}
+			Checkpoint: &pb.CheckpointSpec{Path: "out"}}
 		failOnError(t, os.MkdirAll(s.dir, 0o755))
 		failOnError(t, os.MkdirAll(exec.HomeDir(s.manager.Site().TaskDir("j-1.e1.r0")), 0o755))
 		s.startSaver()

@@ -44,8 +44,7 @@ func (t Task) treeOptions() checkpoint.TreeOptions {
 	a := t.Assignment
 	_, link := t.MemoryDirAndLink()
 	return checkpoint.TreeOptions{Rank: a.GetTask().GetRank(), InGang: a.GetAttempt().GetWorldSize() > 1, InMemory: link != "",
-		Keep: cmp.Or(int(a.GetCheckpoint().GetKeep()), defaultKeptSaves), PerRank: SavesPerRank(a.GetCheckpoint()),
-		IsAuxiliary: a.GetRole().GetAuxiliary(), ReportsRestored: a.GetRestoredSaves()}
+		Keep: cmp.Or(int(a.GetCheckpoint().GetKeep()), defaultKeptSaves), PerRank: SavesPerRank(a.GetCheckpoint())}
 }
 
 func treeName(a *pb.Assignment) string {
