@@ -76,8 +76,7 @@ func (c *certificateSet) hasIssuerOf(leaf *x509.Certificate) bool {
 func serverNameForCA(pin [sha256.Size]byte) string { return "ca-" + hex.EncodeToString(pin[:16]) }
 
 // certificateForClient returns the certificate issued by the CA that the TLS server name selects.
-// It falls back to the oldest CA, because versions that support only one CA do not send such a
-// name.
+// It falls back to the oldest CA, because a client such as a browser sends no such name.
 func (c *certificateSet) certificateForClient(name string) *tls.Certificate {
 	for _, p := range c.pairs {
 		if serverNameForCA(ComputeCAPin(p.ca)) == name {

@@ -69,9 +69,7 @@ func TestMembersConnectIfAnyCAIsShared(t *testing.T) {
 	}
 }
 
-// TestOlderClientsGetCertificateFromOldCA covers older releases, which do not state which CAs they
-// trust.
-func TestOlderClientsGetCertificateFromOldCA(t *testing.T) {
+func TestClientsThatNameNoCAGetCertificateFromOldCA(t *testing.T) {
 	old, next := newCAAndSuccessor(t)
 	port := serveAllProtocols(t, addCertificateFrom(t, newMemberCredentials(t, old, serverRole, "s-1"), next))
 	cert := transport.CertificateOf(newMemberCredentials(t, old, serverRole, "s-2"))

@@ -13,13 +13,14 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/wait"
 	"llmos/transport"
 )
 
 // fakeJoinService is a fake JoinService. Renew returns the caller's identity, and Join calls the
-// join function.
+// join function. FindServers rejects every token.
 type fakeJoinService struct {
 	pb.UnimplementedJoinServiceServer
 	join func(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error)
@@ -35,6 +36,10 @@ func (p *fakeJoinService) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.
 
 func (p *fakeJoinService) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
 	return p.join(ctx, req)
+}
+
+func (p *fakeJoinService) FindServers(context.Context, *pb.FindServersRequest) (*pb.FindServersResponse, error) {
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the token is unknown")
 }
 
 // serveGRPC serves the service on a new Port until the test ends, and returns the port's address.

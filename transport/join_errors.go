@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"strings"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -43,14 +40,11 @@ func (e *joinErrors) recordDial(addr string, err error) {
 func (e *joinErrors) recordReferral(addr string, err error) {
 	switch {
 	case err == nil:
-	case status.Code(err) == codes.Unimplemented:
-		e.declined = fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot join through the agent at %s, which runs an older release", addr).
-			Hint("pass the address of a server to --join; the token's secret was not sent")
 	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED:
 		e.declined = fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the agent at %s reports that the join token is unknown, expired or revoked", addr).
 			Hint("create a new token with llmos token create --role agent")
 	default:
-		e.transient = fmt.Errorf("the agent at %s is busy, cannot reach a server, or belongs to a cluster whose servers run an older release", addr)
+		e.transient = fmt.Errorf("the agent at %s is busy or cannot reach a server", addr)
 	}
 }
 

@@ -125,7 +125,7 @@ func (p *Port) ServeRelayed(ctx context.Context, server string) {
 		if err == nil {
 			err = waitForRelayStart(ctx, raw)
 		}
-		if err != nil { // includes older servers that do not support ProtoRelay
+		if err != nil {
 			p.log.Debug("no relay connection to a server", "server", server, "error", err)
 			_ = ctxtime.Sleep(ctx, retry.Next())
 			continue

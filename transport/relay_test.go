@@ -34,7 +34,7 @@ func TestRelayConnectsOnlyAgentsToOutboundOnlyNodes(t *testing.T) {
 	agent, user := newMemberCredentials(t, authority, agentRole, "n-1"), newMemberCredentials(t, authority, userRole, "u-1")
 	wrongAddr := serveAllProtocols(t, agent).Addr().String()
 	dial := func(creds *transport.Credentials, node string) (net.Conn, error) {
-		// The first address has no relay, like an older server.
+		// The first address has no relay.
 		creds.SetRelayServers(func() []string { return []string{wrongAddr, serverAddr} })
 		conn, err := transport.DialMember(ctx, wrongAddr, transport.ProtoGRPC, creds, agentRole, node)
 		if err == nil {

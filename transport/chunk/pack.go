@@ -19,7 +19,7 @@ import (
 // A directory that is too large for a manifest is stored and transferred as packs. Packs are
 // numbered tar archives, and are the only files in a directory whose name includes the number of
 // packed files. The manifest stays short, so a node that stores or fetches the content needs no
-// memory for a million paths. A binary without pack support delivers archives that tar can extract.
+// memory for a million paths.
 const (
 	packDirPrefix  = ".llmos-files-"
 	packSuffix     = ".tar"

@@ -9,9 +9,6 @@ import (
 // Encoder encodes chunks. An Encoder reuses its buffers between calls and is not safe for
 // concurrent use. The zero value is ready to use.
 type Encoder struct {
-	// SparseBlocks allows EncodeDelta a format that releases before state version 9 cannot decode.
-	SparseBlocks bool
-
 	sparse         sparseEncoder
 	zstd           *zstd.Encoder
 	sample         planeSample
@@ -89,7 +86,7 @@ func (e *Encoder) encodeSampleWithoutBase(t DType, src []byte) ([]byte, error) {
 // appendBlocks encodes src block by block and appends any trailing partial element unchanged.
 func (e *Encoder) appendBlocks(dst []byte, c Codec, t DType, base, src []byte) []byte {
 	size := blockSize(t.Width())
-	mayBeSparse := e.SparseBlocks && base != nil && isSparseUpdate(t, base, src)
+	mayBeSparse := base != nil && isSparseUpdate(t, base, src)
 	for len(src) >= t.Width() {
 		n := min(size, len(src)-len(src)%t.Width())
 		var b []byte

@@ -20,7 +20,7 @@ func TestSparseDeltaRoundTripsAndRejectsTruncation(t *testing.T) {
 			at := 4 * rapid.IntRange(0, size/4-1).Draw(t, "position")
 			le.PutUint32(next[at:], le.Uint32(next[at:])+uint32(rapid.Int32().Draw(t, "difference")))
 		}
-		e := Encoder{SparseBlocks: true}
+		var e Encoder
 		delta, ok, err := e.EncodeDelta(nil, dtype, base, next)
 		if !ok || err != nil || delta[0] != blockSparse {
 			t.Fatalf("EncodeDelta() = %t, %v, want a sparse block", ok, err)
@@ -39,17 +39,14 @@ func TestSparseDeltaRoundTripsAndRejectsTruncation(t *testing.T) {
 	})
 }
 
-func TestSparseBlockFormatIsStableAndOptional(t *testing.T) {
+func TestSparseBlockFormatIsStable(t *testing.T) {
 	base := make([]byte, 1024)
 	next := slices.Clone(base)
 	next[4] = 1
 	// The gap 2 has the bits 1, 0, 1 at order 2. The difference +1 has the bits 1, 1 at order 1.
 	want := []byte{blockSparse, 2, 1, 1, 0b11101}
-	if got, _, _ := (&Encoder{SparseBlocks: true}).EncodeDelta(nil, BF16, base, next); !bytes.Equal(got, want) {
+	if got, _, _ := new(Encoder).EncodeDelta(nil, BF16, base, next); !bytes.Equal(got, want) {
 		t.Errorf("EncodeDelta() = %v, want %v", got, want)
-	}
-	if got, _, _ := new(Encoder).EncodeDelta(nil, BF16, base, next); bytes.HasPrefix(got, want[:1]) {
-		t.Error("EncodeDelta() returned a sparse block by default, want byte planes")
 	}
 }
 
@@ -61,27 +58,25 @@ func BenchmarkSparseDelta(b *testing.B) {
 		for range percent * len(next) / 200 {
 			next[2*random.IntN(len(next)/2)] ^= 1
 		}
-		for _, sparse := range []bool{false, true} {
-			e := Encoder{SparseBlocks: sparse}
-			delta, _, _ := e.EncodeDelta(nil, BF16, base, next)
-			name := fmt.Sprintf("changed=%d/sparse=%t/", percent, sparse)
-			b.Run(name+"encode", func(b *testing.B) {
-				b.SetBytes(MaxChunkBytes)
-				for b.Loop() {
-					delta, _, _ = e.EncodeDelta(delta[:0], BF16, base, next)
+		var e Encoder
+		delta, _, _ := e.EncodeDelta(nil, BF16, base, next)
+		name := fmt.Sprintf("changed=%d/", percent)
+		b.Run(name+"encode", func(b *testing.B) {
+			b.SetBytes(MaxChunkBytes)
+			for b.Loop() {
+				delta, _, _ = e.EncodeDelta(delta[:0], BF16, base, next)
+			}
+			b.ReportMetric(float64(len(delta)), "bytes")
+		})
+		b.Run(name+"decode", func(b *testing.B) {
+			b.SetBytes(MaxChunkBytes)
+			var d Decoder
+			out := make([]byte, len(base))
+			for b.Loop() {
+				if err := d.DecodeDelta(out, BF16, base, delta); err != nil {
+					b.Fatal(err)
 				}
-				b.ReportMetric(float64(len(delta)), "bytes")
-			})
-			b.Run(name+"decode", func(b *testing.B) {
-				b.SetBytes(MaxChunkBytes)
-				var d Decoder
-				out := make([]byte, len(base))
-				for b.Loop() {
-					if err := d.DecodeDelta(out, BF16, base, delta); err != nil {
-						b.Fatal(err)
-					}
-				}
-			})
-		}
+			}
+		})
 	}
 }

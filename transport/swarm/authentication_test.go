@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
@@ -23,7 +24,7 @@ const (
 	requestChunksKind = 5
 )
 
-// untaggedFrame returns a control frame in the format of released agents.
+// untaggedFrame returns a control frame without a tag.
 func untaggedFrame(kind, count byte) []byte {
 	frame := make([]byte, frameHeaderBytes)
 	frame[0], frame[8] = kind, count
@@ -158,32 +159,23 @@ func TestRelayForwardsOnlyVerifiedChunks(t *testing.T) {
 	}
 }
 
-// TestReleasedReceiverGetsFullTags uses the handshake of a released agent, which requests header
-// tags and does not authenticate its requests.
-func TestReleasedReceiverGetsFullTags(t *testing.T) {
+func TestSourceRejectsOutdatedReceiver(t *testing.T) {
 	r := newTestCluster(t)
 	a := r.startNode("n-a")
-	m := a.addContent("w", map[string][]byte{"noise": randomBytes(1<<20, 3)})
-	hello, err := proto.Marshal(&pb.BulkHello{Ticket: r.signTicket(m.Digest(), "n-b"), HeaderTags: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn, _, err := transport.DialBulk(t.Context(), a.addr, r.newCredentials(agentRole, "n-b"), agentRole, a.id, hello)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	if _, err := conn.Write(untaggedFrame(requestChunksKind, 1)); err != nil {
-		t.Fatal(err)
-	}
-	var frame []byte
-	for len(frame) <= frameHeaderBytes { // skip keepalives
-		if frame, err = readFrame(conn); err != nil {
+	d := a.addContent("w", map[string][]byte{"noise": randomBytes(1000, 3)}).Digest()
+	for name, hello := range map[string]*pb.BulkHello{
+		"control tags":  {},
+		"sparse deltas": {ControlTags: true, BaseSha256: d[:]},
+	} {
+		hello.Ticket = r.signTicket(d, "n-b")
+		message, err := proto.Marshal(hello)
+		if err != nil {
 			t.Fatal(err)
 		}
-	}
-	if frame[0] != chunkKind || !isStandardGCM(contentKey, m.Digest(), frame) {
-		t.Errorf("the response has the header %x, want a chunk with a full AES-GCM tag", frame[:frameHeaderBytes])
+		_, _, err = transport.DialBulk(t.Context(), a.addr, r.newCredentials(agentRole, "n-b"), agentRole, a.id, message)
+		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_OUTDATED {
+			t.Errorf("DialBulk() without %s = %v, want an error of the kind OUTDATED", name, err)
+		}
 	}
 }
 

@@ -15,19 +15,14 @@ import (
 // nonce. The key belongs to one direction of one connection. A frame that is changed, replayed,
 // reordered or reflected therefore fails verification, as does the frame after a dropped one.
 //
-// The zero value uses no tags, for a peer that does not support them. A controlStream is not safe
-// for concurrent use.
+// A controlStream is not safe for concurrent use.
 type controlStream struct {
 	aead     cipher.AEAD
 	sequence uint64 // number of the next frame
 }
 
 // newControlStreams returns the streams for the frames that this end of conn sends and receives.
-// tagged must be the result of the negotiation inside TLS.
-func newControlStreams(conn *transport.BulkConn, tagged bool) (send, receive controlStream) {
-	if !tagged {
-		return send, receive
-	}
+func newControlStreams(conn *transport.BulkConn) (send, receive controlStream) {
 	keys := conn.Keys()
 	return newControlStream(keys.Send), newControlStream(keys.Receive)
 }
@@ -53,15 +48,10 @@ func (s *controlStream) nextNonce() []byte {
 // appendFrame appends a control frame that refers to count chunks, starting at index. The caller
 // must send the frames in the order of the calls.
 func (s *controlStream) appendFrame(out []byte, k frameKind, index, count int) []byte {
-	h := frameHeader{kind: k, index: index, size: count}
-	if s.aead != nil {
-		h.integrity, h.length = integrityAEAD, tagBytes
-	}
+	h := frameHeader{kind: k, integrity: integrityAEAD, index: index, size: count, length: tagBytes}
 	var head [headerBytes]byte
 	h.marshalTo(head[:])
-	if out = append(out, head[:]...); s.aead == nil {
-		return out
-	}
+	out = append(out, head[:]...)
 	return s.aead.Seal(out, s.nextNonce(), nil, head[:])
 }
 
@@ -82,11 +72,8 @@ func (s *controlStream) appendChunkRanges(out []byte, k frameKind, chunks []int)
 // verify reads the tag of a control frame from r and checks the tag. head is the encoded form of h.
 // After an error, the caller must close the connection.
 func (s *controlStream) verify(r io.Reader, head []byte, h frameHeader) error {
-	if h.kind.hasPayload() || (h.length == tagBytes) != (s.aead != nil) {
-		return fmt.Errorf("%w: a frame of type %d is not a control frame in the negotiated format", errInvalidFrame, h.kind)
-	}
-	if s.aead == nil {
-		return nil
+	if h.kind.hasPayload() {
+		return fmt.Errorf("%w: a frame of type %d is not a control frame", errInvalidFrame, h.kind)
 	}
 	var tag [tagBytes]byte
 	if _, err := io.ReadFull(r, tag[:]); err != nil {

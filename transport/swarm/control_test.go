@@ -54,7 +54,9 @@ func TestControlStreamRejectsEveryBitFlip(t *testing.T) {
 
 func TestControlStreamRejectsMisplacedFrames(t *testing.T) {
 	key := transport.BulkKey{1}
-	sender, other, untagged := newControlStream(key), newControlStream(transport.BulkKey{2}), controlStream{}
+	sender, other := newControlStream(key), newControlStream(transport.BulkKey{2})
+	untagged := make([]byte, headerBytes)
+	(&frameHeader{kind: kindRequestChunks, size: 1}).marshalTo(untagged)
 	first := sender.appendFrame(nil, kindRequestChunks, 0, 1)
 	second := sender.appendFrame(nil, kindCancelChunks, 0, 1)
 	third := sender.appendFrame(nil, kindRequestChunks, 1, 1)
@@ -69,7 +71,7 @@ func TestControlStreamRejectsMisplacedFrames(t *testing.T) {
 		{"reordered", slices.Concat(second, first), 0, errInvalidFrame},
 		{"dropped", slices.Concat(first, third), 1, errInvalidFrame},
 		{"another key", other.appendFrame(nil, kindRequestChunks, 0, 1), 0, errInvalidFrame},
-		{"no tag", untagged.appendFrame(nil, kindRequestChunks, 0, 1), 0, errInvalidFrame},
+		{"no tag", untagged, 0, errInvalidFrame},
 	} {
 		if valid, err := readControlFrames(newControlStream(key), c.data); valid != c.valid || !errors.Is(err, c.err) {
 			t.Errorf("readControlFrames(%s) = %d, %v; want %d, %v", c.name, valid, err, c.valid, c.err)

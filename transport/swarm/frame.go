@@ -72,8 +72,7 @@ const (
 	integrityChecksum       integrityMode = 1 // XXH3-128; detects accidental corruption but not tampering
 	integrityAEAD           integrityMode = 2 // AES-GCM
 	integrityHeaderChecksum integrityMode = 3 // XXH3-128 of the header
-	// The value 4 is reserved. Released agents send it only to receivers that request header tags
-	// for an encrypted transfer.
+	// The value 4 is reserved.
 )
 
 func (m integrityMode) hasHeaderTag() bool { return m == integrityHeaderChecksum }
@@ -154,8 +153,10 @@ func (h *frameHeader) invalidReason(zero byte) string {
 			return fmt.Sprintf("a chunk of %d bytes cannot have a payload of %d bytes", h.size, h.length)
 		}
 	case kindKeepalive, kindUnavailable, kindRequestChunks, kindCancelChunks, kindRequestManifest, kindReportCorrupt, kindOfferStripes:
-		tagged, untagged := h.integrity == integrityAEAD && h.length == tagBytes, h.integrity == 0 && h.length == 0
-		if !tagged && !untagged || h.codec != 0 || h.nonce != [nonceBytes]byte{} {
+		if h.integrity != integrityAEAD || h.length != tagBytes {
+			return "the control frame has no tag"
+		}
+		if h.codec != 0 || h.nonce != [nonceBytes]byte{} {
 			return "the control frame has fields that only data frames may set"
 		}
 		if h.size > maxChunksPerRequest {

@@ -51,8 +51,6 @@ type frameKey struct {
 	base    chunk.Digest // digest of the delta base, or zero
 	// headerTag is true if the frame has a header tag. In a lookup, the receiver accepts such a frame.
 	headerTag bool
-	// sparse is true for a delta that may have sparse blocks, and for a receiver that decodes them.
-	sparse bool
 }
 
 // frame is an encoded and sealed chunk, ready to send. A frame is immutable and reference counted;
@@ -84,8 +82,6 @@ func newFrame(key frameKey, h frameHeader, base chunk.Digest, bytes []byte) *fra
 	f.headerTag = h.integrity.hasHeaderTag()
 	if h.codec == codec.Delta {
 		f.base = base
-	} else {
-		f.sparse = false
 	}
 	f.refs.Store(1)
 	return f
@@ -145,7 +141,6 @@ func (c *frameCache) usableFrameLocked(key frameKey, base chunk.Digest) *frame {
 // header tag if key accepts one. c.mu must be held.
 func (c *frameCache) lookupLocked(key frameKey, base chunk.Digest) *frame {
 	delta := key
-	key.sparse = false
 	full := key
 	delta.base, delta.headerTag = base, false
 	full.base, full.headerTag = chunk.Digest{}, false

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/codec"
 )
@@ -68,7 +69,8 @@ func FuzzHeader(f *testing.F) {
 	for _, s := range newSealersByMode(f) {
 		f.Add(sealFrame(s, frameHeader{kind: kindChunk, index: 7, size: 9}, chunk.Digest{}, []byte("some text"))[:headerBytes])
 	}
-	f.Add(new(controlStream).appendChunkRanges(nil, kindRequestChunks, []int{3, 4, 5}))
+	control := newControlStream(transport.BulkKey{1})
+	f.Add(control.appendChunkRanges(nil, kindRequestChunks, []int{3, 4, 5}))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		h, err := parseHeader(data)
 		if err != nil {
@@ -137,18 +139,17 @@ func TestHeaderTagBindsTheHeaderAndRequiresAnUnencryptedTransfer(t *testing.T) {
 	}
 }
 
-// TestFrameCacheHidesHeaderTagsFromOlderReceivers covers relaying during a rolling upgrade.
-func TestFrameCacheHidesHeaderTagsFromOlderReceivers(t *testing.T) {
+func TestFrameCacheHidesHeaderTagsFromReceiversThatRequireFullTags(t *testing.T) {
 	r := newFrameCache(1 << 20)
 	for i, mode := range []integrityMode{integrityChecksum, integrityHeaderChecksum} {
 		f := newFrame(frameKey{index: i}, frameHeader{integrity: mode}, chunk.Digest{}, getBuffer(100))
 		r.put(f)
 		f.release()
 		if !r.has(frameKey{index: i, headerTag: true}, chunk.Digest{}) {
-			t.Errorf("integrity mode %d: has() for a new receiver = false, want true", mode)
+			t.Errorf("integrity mode %d: has() for a receiver that accepts header tags = false, want true", mode)
 		}
 		if got, want := r.has(frameKey{index: i}, chunk.Digest{}), mode == integrityChecksum; got != want {
-			t.Errorf("integrity mode %d: has() for an older receiver = %v, want %v", mode, got, want)
+			t.Errorf("integrity mode %d: has() for a receiver that requires full tags = %v, want %v", mode, got, want)
 		}
 	}
 }
@@ -163,17 +164,6 @@ func TestCachedWholeChunkDoesNotReplaceDelta(t *testing.T) {
 		}
 		if !c.has(frameKey{}, chunk.Digest{}) {
 			t.Error("has() = false for a receiver without a base, want true")
-		}
-	}
-}
-
-func TestSparseDeltaIsNotRelayedToOlderReceiver(t *testing.T) {
-	c := newFrameCache(1 << 20)
-	base := chunk.Digest{1}
-	c.put(newFrame(frameKey{sparse: true}, frameHeader{codec: codec.Delta}, base, getBuffer(100)))
-	for _, decodesSparse := range []bool{false, true} {
-		if got := c.has(frameKey{sparse: decodesSparse}, base); got != decodesSparse {
-			t.Errorf("has() = %t for a receiver with sparse_deltas = %t", got, decodesSparse)
 		}
 	}
 }

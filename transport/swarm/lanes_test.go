@@ -87,7 +87,7 @@ func TestPickerFillsBoundedNumberOfFilesSequentially(t *testing.T) {
 	}
 }
 
-// TestPickerFollowsRelayThatReceivesInIndexOrder simulates a relay of an earlier release. However
+// TestPickerFollowsRelayThatReceivesInIndexOrder simulates a relay that uses no lanes. However
 // the window changes, the relay's next chunk must be pending, or the fetch would stall.
 func TestPickerFollowsRelayThatReceivesInIndexOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {

@@ -23,7 +23,7 @@ type Reader struct {
 
 // OpenReader connects to a source of the content that ticket names.
 func (s *Swarm) OpenReader(ctx context.Context, source Source, ticket *pb.SignedTicket) (*Reader, error) {
-	conn, err := s.dialSource(ctx, source, &pb.BulkHello{Ticket: ticket, ControlTags: true})
+	conn, err := s.dialSource(ctx, source, &pb.BulkHello{Ticket: ticket})
 	if err != nil {
 		return nil, err
 	}

@@ -95,7 +95,7 @@ func (f *activeFetch) processChunk(dec *codec.Decoder, a receivedChunk) {
 		a.conn.cancel(err) // the chunk index is unreliable, so reconnect and repeat all pending requests
 		return
 	}
-	key := frameKey{content: f.digest, key: a.conn.grant.key, index: a.header.index, sparse: true}
+	key := frameKey{content: f.digest, key: a.conn.grant.key, index: a.header.index}
 	frame := newFrame(key, a.header, baseDigest, a.frame)
 	defer frame.release()
 	if a.conn.welcome.GetBase() {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -56,6 +57,11 @@ func (s *Swarm) serveConn(ctx context.Context, c net.Conn) error {
 	hello := &pb.BulkHello{}
 	if err := proto.Unmarshal(r.Message, hello); err != nil {
 		r.Reject(fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot decode the bulk transfer request"))
+		return err
+	}
+	if !hello.ControlTags || len(hello.BaseSha256) > 0 && !hello.SparseDeltas {
+		err := compat.OutdatedPeerError(r.Peer.String())
+		r.Reject(err)
 		return err
 	}
 	admit := s.admitPeer

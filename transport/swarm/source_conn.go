@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
@@ -35,6 +36,8 @@ func (s *Swarm) dialSource(ctx context.Context, source Source, hello *pb.BulkHel
 		return nil, err
 	}
 	hello.HeaderTags = hello.HeaderTags && !grant.sealer.encrypts()
+	hello.ControlTags = true
+	hello.SparseDeltas = true
 	message, err := proto.Marshal(hello)
 	if err != nil {
 		return nil, err
@@ -48,8 +51,12 @@ func (s *Swarm) dialSource(ctx context.Context, source Source, hello *pb.BulkHel
 		_ = conn.Close()
 		return nil, fmt.Errorf("cannot decode the source node's response: %w", err)
 	}
+	if !welcome.ControlTags {
+		_ = conn.Close()
+		return nil, compat.OutdatedPeerError("the agent of node " + source.NodeID)
+	}
 	c := &sourceConn{conn: conn, reader: bufio.NewReaderSize(conn, 16<<10), grant: grant, welcome: welcome}
-	c.controlOut, c.controlIn = newControlStreams(conn, welcome.ControlTags)
+	c.controlOut, c.controlIn = newControlStreams(conn)
 	return c, nil
 }
 

@@ -91,12 +91,11 @@ func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 		ended := make(chan error, 1)
 		start := time.Now()
 		go func() { ended <- o.run(t.Context()) }()
-		var want [headerBytes]byte
-		(&frameHeader{kind: kindRequestChunks, size: m.NumChunks()}).marshalTo(want[:])
-		if _, err := there.Write(want[:]); err != nil {
+		control := newControlStream(o.conn.Keys().Receive)
+		if _, err := there.Write(control.appendFrame(nil, kindRequestChunks, 0, m.NumChunks())); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := io.ReadFull(there, want[:]); err != nil { // Read only the start of a frame.
+		if _, err := io.ReadFull(there, make([]byte, headerBytes)); err != nil { // Read only the start of a frame.
 			t.Fatal(err)
 		}
 		synctest.Wait()

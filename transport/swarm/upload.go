@@ -35,10 +35,8 @@ type uploadConn struct {
 	content         *chunk.Content
 	manifest        []byte     // encoded manifest; nil for a stripe
 	base            *deltaBase // nil if deltas are not used
-	sparseDeltas    bool       // the receiver can decode sparse blocks
 	background      bool
 	headerTags      bool          // the transfer is unencrypted, and the receiver accepts header tags
-	controlTags     bool          // the receiver supports authenticated control frames
 	controlOut      controlStream // used only by sendLoop
 	controlIn       controlStream // used only by readRequests
 	mayOfferStripes bool          // cleared by sendLoop when it has sent the offer
@@ -58,8 +56,6 @@ type uploadConn struct {
 func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHello) *uploadConn {
 	o := &uploadConn{swarm: s, grant: p, content: c, background: hello.Background, changed: newBroadcastSignal(),
 		headerTags:      hello.HeaderTags && !p.sealer.encrypts() && c.Manifest().HasChunkHashes(),
-		controlTags:     hello.ControlTags,
-		sparseDeltas:    hello.SparseDeltas,
 		mayOfferStripes: hello.AcceptsStripes && !hello.Background && s.PeerBytesPerSecond == 0}
 	if !hello.Stripe {
 		o.manifest = c.Manifest().Encode()
@@ -72,7 +68,7 @@ func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHel
 }
 
 func (c *uploadConn) encodeWelcome() []byte {
-	welcome := &pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil, ControlTags: c.controlTags}
+	welcome := &pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil, ControlTags: true}
 	for _, ip := range c.swarm.StripeIPs {
 		welcome.StripeIps = append(welcome.StripeIps, ip.String())
 	}
@@ -105,7 +101,7 @@ func (c *uploadConn) run(ctx context.Context) error {
 	defer cancel(nil)
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
 	defer stop()
-	c.controlOut, c.controlIn = newControlStreams(c.conn, c.controlTags)
+	c.controlOut, c.controlIn = newControlStreams(c.conn)
 	c.selector.initForConn(c)
 	ready := make(chan *frame, sendQueueDepth)
 	var work sync.WaitGroup
@@ -241,14 +237,13 @@ func (c *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 var ErrContentUnavailable = errors.New("the source node cannot provide the complete content")
 
 func (c *uploadConn) frameKeyFor(i int) frameKey {
-	return frameKey{content: c.grant.content, key: c.grant.key, index: i, headerTag: c.headerTags, sparse: c.sparseDeltas}
+	return frameKey{content: c.grant.content, key: c.grant.key, index: i, headerTag: c.headerTags}
 }
 
 // encodeLoop builds a frame for each requested chunk and sends the frame to ready. A nil frame
 // signals ErrContentUnavailable.
 func (c *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error {
 	enc := &frameEncoder{upload: c}
-	enc.codec.SparseBlocks = c.sparseDeltas
 	for {
 		i, err := c.nextAvailableChunk(ctx)
 		if errors.Is(err, ErrContentUnavailable) {

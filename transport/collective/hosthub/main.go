@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"llmos/proto/taskconventions"
 	"llmos/transport/collective"
 )
 
@@ -35,19 +34,6 @@ func Main(args []string) int {
 	return 0
 }
 
-// localTaskPosition reports whether this task is the attempt's first task on this node, and returns
-// the number of the attempt's tasks on this node.
-func localTaskPosition() (first bool, tasks int, err error) {
-	place, count := os.Getenv(taskconventions.EnvLocalRank), os.Getenv(taskconventions.EnvLocalWorldSize)
-	if count == "" {
-		return true, 1, nil
-	}
-	if tasks, err = strconv.Atoi(count); err != nil || tasks < 1 || tasks > maxLocalRanks {
-		return false, 0, fmt.Errorf("%s is %q, but must be a number from 1 to %d", taskconventions.EnvLocalWorldSize, count, maxLocalRanks)
-	}
-	return place == "0", tasks, nil
-}
-
 func runFromArgs(args []string) error {
 	c, err := configFromEnv()
 	if err != nil {
@@ -60,15 +46,6 @@ func runFromArgs(args []string) error {
 	listen := flags.Int("listen", -1, "file descriptor of the listening socket for rank 0's hub")
 	if err := flags.Parse(args); err != nil {
 		return err
-	}
-	if *master == "" && *listen < 0 && c.Local < c.Group.World {
-		// An SDK without support for LLMOS_LOCAL_RANK starts a hub in every task. Only the first
-		// task's hub keeps running, and serves the ranks of all local tasks.
-		first, tasks, err := localTaskPosition()
-		if err != nil || !first {
-			return err
-		}
-		c.Local *= tasks
 	}
 	if *master != "" {
 		host, port, err := net.SplitHostPort(*master)
