@@ -20,12 +20,8 @@ func jobActor(job *pb.Job) actor {
 }
 
 // submitter returns the actor of a SubmitJob command.
-func (a *applier) submitter(c *pb.SubmitJob) actor {
-	by := actor{user: c.User, queue: state.JobQueue(c.Spec)}
-	if a.txn.Supports(stateversion.Tenants) {
-		by.limit = c.Limit
-	}
-	return by
+func submitter(c *pb.SubmitJob) actor {
+	return actor{user: c.User, queue: state.JobQueue(c.Spec), limit: c.Limit}
 }
 
 // accessCache holds the access table between commands, because building the table reads all users.

@@ -19,7 +19,7 @@ func (a *applier) admit(request admission.Request) (admission.Ticket, *pb.Fault)
 // keepOffRootNodes returns the spec for a job that must not become root through a node's default user.
 // That applies if the submitting task is not root, although its owner may use root.
 func (a *applier) keepOffRootNodes(spec *pb.JobSpec, request submitRequest) *pb.JobSpec {
-	if request.taskID == "" || !a.txn.Supports(stateversion.Admission) {
+	if request.taskID == "" {
 		return spec
 	}
 	account := state.AccountOfTask(a.txn, a.txn.Task(request.taskID))

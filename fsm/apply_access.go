@@ -76,9 +76,6 @@ func (a *applier) consumeToken(c *pb.ConsumeToken, r *pb.Result) *pb.Fault {
 
 // changeAccessOrOwner applies a ChangeAccess or GiveJob command.
 func (a *applier) changeAccessOrOwner(c *pb.Command, r *pb.Result) *pb.Fault {
-	if !a.txn.Supports(stateversion.Access) {
-		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support users yet")
-	}
 	var f *pb.Fault
 	if c.GetGiveJob() == nil {
 		f = access.ApplyChange(a.txn, c.GetChangeAccess())

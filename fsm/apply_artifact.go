@@ -51,10 +51,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 		}
 		return a.publishWrittenFiles(c.NodeId, next)
 	}
-	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}
-	if a.txn.Supports(stateversion.Origins) {
-		by.limit = c.Limit
-	}
+	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue), limit: c.Limit}, scope: c.Queue, keepMS: input.KeepMs}
 	var task *pb.Task
 	if input.JobId != "" {
 		var f *pb.Fault

@@ -24,7 +24,7 @@ const (
 // checkpoints of that attempt are accepted. For the exception after a restore, see
 // canAdoptCheckpoint.
 func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
-	input, inMemory := a.checkpointAtStateVersion(c.GetCheckpoint()), c.InMemory && a.txn.Supports(stateversion.MemoryCheckpoints)
+	input := a.checkpointAtStateVersion(c.GetCheckpoint())
 	if !a.txn.Supports(stateversion.Checkpoints) {
 		return conflictError("upgrade every server", "the cluster's state version does not support checkpoints yet")
 	}
@@ -41,14 +41,14 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 			return f
 		}
 		if existing := a.txn.CheckpointWithContent(input); existing != nil {
-			if next := state.WithCheckpointHolder(existing, c.NodeId, inMemory); next != nil {
+			if next := state.WithCheckpointHolder(existing, c.NodeId, c.InMemory); next != nil {
 				a.txn.PutCheckpoint(next)
 			}
 			return nil
 		} else if existing = a.txn.Checkpoint(input); existing != nil && existing.SavedMs >= input.SavedMs {
 			return nil // repeated report of an older checkpoint of this step
 		} else if existing == nil && a.canAdoptCheckpoint(job, input) {
-			return a.storeCheckpoint(job, c.NodeId, input, inMemory)
+			return a.storeCheckpoint(job, c.NodeId, input, c.InMemory)
 		}
 	}
 	task, f := a.findReportingTask(job, c.NodeId, input)
@@ -66,7 +66,7 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 			Message: a.txn.Textf("checkpoint %s of rank %d was rejected: %s", truncateText(input.Name), task.Rank, truncateText(input.Fault))})
 		return nil
 	}
-	return a.storeCheckpoint(job, c.NodeId, input, inMemory)
+	return a.storeCheckpoint(job, c.NodeId, input, c.InMemory)
 }
 
 // checkpointAtStateVersion returns a reported checkpoint without the fields that the cluster's state

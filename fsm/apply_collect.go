@@ -23,7 +23,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	}
 	ids := a.txn.JobsFinishedBefore(c.JobsFinishedBeforeMs, limit)
 	for _, id := range c.JobIds {
-		if a.txn.Supports(stateversion.ArrayIndices) && state.IsJobFinished(a.txn.Job(id).GetState()) && !slices.Contains(ids, id) {
+		if state.IsJobFinished(a.txn.Job(id).GetState()) && !slices.Contains(ids, id) {
 			ids = a.txn.AppendDeletableJobs(ids, id, limit)
 		}
 	}
@@ -40,7 +40,7 @@ func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	for _, id := range a.txn.RequestsBefore(c.RequestsBeforeMs, limit) {
 		a.txn.DeleteRequestRecord(id)
 	}
-	if a.txn.Supports(stateversion.Archive) && c.RequestsMost > 0 {
+	if c.RequestsMost > 0 {
 		for _, id := range a.txn.SurplusRequests(int(c.RequestsMost), maxRequestsPerCollect) {
 			a.txn.DeleteRequestRecord(id)
 		}

@@ -51,13 +51,11 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		return withHint(invalidFieldError("array.count", "the specs of the array jobs would total %d bytes; the limit is %d", total, maxArrayBytes), "make the job spec smaller, or use fewer array indices")
 	}
 	digest := sha256.Sum256(encoded)
-	request := submitRequest{by: a.submitter(c), taskID: c.TaskId, digest: digest[:]}
-	if a.txn.Supports(stateversion.RequestDigests) {
-		if f := state.CheckRequestDigests(c.RequestDigests); f != nil {
-			return f
-		}
-		request.digest = slices.Concat(request.digest, slices.Concat(c.RequestDigests...))
+	request := submitRequest{by: submitter(c), taskID: c.TaskId, digest: digest[:]}
+	if f := state.CheckRequestDigests(c.RequestDigests); f != nil {
+		return f
 	}
+	request.digest = slices.Concat(request.digest, slices.Concat(c.RequestDigests...))
 	if a.hasJobControl() {
 		if request.payload = c.SealedPayload; len(request.payload) > maxSealedPayloadBytes {
 			return invalidFieldError("payload", "the encrypted payload is %d bytes long; the limit is %d", len(request.payload), maxSealedPayloadBytes)

@@ -42,9 +42,6 @@ type jobChanger struct {
 // back. The result holds the ID of the first job.
 func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 	txn := a.txn
-	if !txn.Supports(stateversion.JobChanges) {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support job updates yet")
-	}
 	if c.GetChange() == nil || proto.Equal(c.Change, &pb.JobChange{}) {
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "change", "specify a field to change, such as the priority", "the request changes nothing")
 	}

@@ -263,8 +263,7 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 	if n == nil {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the nodes, run: llmos nodes", "there is no node %q", truncateText(c.NodeId))
 	}
-	expired := c.Expired && a.txn.Supports(stateversion.Enrollment)
-	if expired && !a.txn.NodeExpiry(n).IsDue(a.txn.TimeMS()) {
+	if c.Expired && !a.txn.NodeExpiry(n).IsDue(a.txn.TimeMS()) {
 		return conflictError("", "node %s is not due for automatic removal", n.Name)
 	}
 	// Checked first because this also blocks removal of an unreachable node.
@@ -277,15 +276,15 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "stop the node's agent, and wait until the node is unreachable",
 			"node %s is still connected", n.Name)
 	}
-	if c.KeepLastCopies && a.txn.Supports(stateversion.LastCopies) {
+	if c.KeepLastCopies {
 		if f := a.checkNothingIsLost(n); f != nil {
 			return f
 		}
 	}
-	if f := a.deleteNode(n, expired); f != nil {
+	if f := a.deleteNode(n, c.Expired); f != nil {
 		return f
 	}
-	if expired {
+	if c.Expired {
 		a.addEvent("node.removed", "", "", "", "ephemeral node %s (%s) was removed because it was unreachable for too long", n.Name, n.Id)
 	} else {
 		a.addEvent("node.removed", "", "", "", "node %s (%s) was removed", n.Name, n.Id)

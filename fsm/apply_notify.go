@@ -121,7 +121,7 @@ func (a *applier) recordDeliveries(c *pb.RecordDeliveries) *pb.Fault {
 		d.LastError = truncateText(c.Error)
 		d.LastErrorMs = a.txn.TimeMS()
 	}
-	if c.PauseMs > 0 && a.txn.Supports(stateversion.DeliveryPauses) {
+	if c.PauseMs > 0 {
 		d.PausedUntilMs = max(d.PausedUntilMs, a.txn.TimeMS()+c.PauseMs)
 	}
 	a.txn.PutDestination(d)

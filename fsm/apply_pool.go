@@ -22,9 +22,6 @@ const (
 )
 
 func (a *applier) changePool(c *pb.ChangePool) *pb.Fault {
-	if !a.txn.Supports(stateversion.NodePools) {
-		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support node pools yet")
-	}
 	switch change := c.Change.(type) {
 	case *pb.ChangePool_Set:
 		return a.setPool(change.Set, c.ReplaceDelete)
@@ -122,12 +119,8 @@ func (a *applier) addPoolHost(p *pb.Pool, c *pb.AddPoolHost) *pb.Fault {
 	token.PoolHost = c.Name
 	a.txn.PutToken(token)
 	h := &pb.PoolHost{Name: c.Name, Pool: p.Spec.Name, State: pb.PoolHostState_POOL_HOST_STATE_STARTING, RequestedMs: a.txn.TimeMS(), TokenId: token.Id}
-	if a.txn.Supports(stateversion.PoolHostCommands) {
-		h.Commands = c.Commands
-	}
-	if a.txn.Supports(stateversion.PoolTrials) {
-		h.Trial = c.Trial
-	}
+	h.Commands = c.Commands
+	h.Trial = c.Trial
 	a.txn.PutPoolHost(h)
 	a.addEvent("pool.host_requested", "", "", "", "pool %s requested the host %s", p.Spec.Name, c.Name)
 	return nil

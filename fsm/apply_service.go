@@ -249,9 +249,7 @@ func (a *applier) applyReplicaDecision(service *pb.Job, c *pb.ChangeReplicas) *p
 	v := next.Serving
 	if c.Reason != "" {
 		v.Reason = truncateText(c.Reason)
-		if a.txn.Supports(stateversion.EndReasons) {
-			v.YieldedTo = truncateText(c.YieldTo)
-		}
+		v.YieldedTo = truncateText(c.YieldTo)
 	}
 	if c.Replicas >= 0 {
 		if clampReplicas(c.Replicas, next.Spec.Service) != c.Replicas {

@@ -24,9 +24,6 @@ func (a *applier) isRoundsArtifact(name string) bool {
 // changeSite applies the request of a task. The task selects the run and the site, so a site has no way to
 // name another.
 func (a *applier) changeSite(c *pb.ChangeSite) *pb.Fault {
-	if !a.txn.Supports(stateversion.SiteRuns) {
-		return conflictError("upgrade every server", "the cluster's state version does not support training across sites yet")
-	}
 	task := a.txn.Task(c.TaskId)
 	job := a.txn.Job(task.GetJobId())
 	if !state.IsTaskLive(task.GetState()) || job.Epoch != task.Epoch {

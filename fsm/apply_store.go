@@ -74,7 +74,7 @@ func (a *applier) changeStoreStatus(jobID string, change func(*pb.JobStoreStatus
 
 // startFromStore makes a new job start from the checkpoint v of another job.
 func (a *applier) startFromStore(jobID string, v *pb.StoredVersion) *pb.Fault {
-	if v == nil || !a.txn.Supports(stateversion.Stores) {
+	if v == nil {
 		return nil
 	}
 	if f := checkStoredVersion(v); f != nil {

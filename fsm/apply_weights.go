@@ -111,7 +111,7 @@ func isWeightVersion(v *pb.WeightVersion, number int64, digest []byte) bool {
 // It checks the owner's rights again, because they can change while the service runs.
 func (a *applier) offeredContent(service *pb.Job, offer *pb.WeightsOffer) (v *pb.ArtifactVersion, problem string) {
 	spec := service.Spec.Service.Weights
-	if offer.Initial && a.txn.Supports(stateversion.WeightsAsContent) {
+	if offer.Initial {
 		ref := state.InitialWeights(service.Spec).GetArtifact()
 		return a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion()), "the service has no initial weights"
 	}

@@ -65,29 +65,27 @@ func TestArchiveWriteFailureHaltsStateMachine(t *testing.T) {
 }
 
 // TestIdempotencyKeyCountIsBounded checks that only a limited number of keys of finished jobs is
-// kept, even if the keys have not expired. Older state versions keep all of them.
+// kept, even if the keys have not expired.
 func TestIdempotencyKeyCountIsBounded(t *testing.T) {
-	for version, want := range map[int]int{stateversion.FirstRelease: 5, stateversion.Archive: 2} {
-		k := newScenario(t)
-		k.runLine(fmt.Sprintf("init c-1 version=%d", version))
-		var keys []string
-		for n := range 5 {
-			name := fmt.Sprintf("job%d", n)
-			submit := commandBuilders["submit"](k, parseScriptLine("submit "+name))
-			submit.GetSubmitJob().RequestId = "r-" + name
-			keys = append(keys, "r-"+name)
-			k.applyCommands([]*pb.Command{submit})
-			k.runLine("stop " + name)
+	k := newScenario(t)
+	k.runLine("init c-1")
+	var keys []string
+	for n := range 5 {
+		name := fmt.Sprintf("job%d", n)
+		submit := commandBuilders["submit"](k, parseScriptLine("submit "+name))
+		submit.GetSubmitJob().RequestId = "r-" + name
+		keys = append(keys, "r-"+name)
+		k.applyCommands([]*pb.Command{submit})
+		k.runLine("stop " + name)
+	}
+	k.runLine("collect keys=2")
+	left := 0
+	for _, key := range keys {
+		if k.fsm.State().RequestRecord(key) != nil {
+			left++
 		}
-		k.runLine("collect keys=2")
-		left := 0
-		for _, key := range keys {
-			if k.fsm.State().RequestRecord(key) != nil {
-				left++
-			}
-		}
-		if left != want || k.fsm.State().RequestRecord("r-job4") == nil {
-			t.Errorf("state version %d retains %d idempotency keys, want %d including the newest key", version, left, want)
-		}
+	}
+	if left != 2 || k.fsm.State().RequestRecord("r-job4") == nil {
+		t.Errorf("the state retains %d idempotency keys, want 2 including the newest key", left)
 	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"llmos/fsm/admission"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
 )
@@ -63,7 +62,7 @@ func (a *applier) storedElementResume(array *pb.Job, index int32) *pb.StoredVers
 // inheritedEvaluationMetrics returns the scores that an array's element takes from the element that
 // it continues. It omits the scores after the resumed step, because the element repeats those steps.
 func (a *applier) inheritedEvaluationMetrics(array *pb.Job, index int32) []*pb.EvaluationMetric {
-	if array.Spec.Resume == nil || !a.txn.Supports(stateversion.EvaluationMetrics) {
+	if array.Spec.Resume == nil {
 		return nil
 	}
 	source := a.txn.Job(state.ChildJobID(array.Spec.Resume.Job, index))

@@ -62,7 +62,7 @@ func (a *applier) recordFinalDivergence(task *pb.Task, d *pb.Divergence) *pb.Fau
 
 // recordObservedDivergence records a divergence that the leader saw in a running task.
 func (a *applier) recordObservedDivergence(task *pb.Task, d *pb.Divergence) *pb.Fault {
-	if !a.txn.Supports(stateversion.Experiments) || d.GetMetric() == "" || len(d.Metric) > limits.ProgressNameBytes || !runmetrics.IsNonFiniteValue(d.Value) {
+	if d.GetMetric() == "" || len(d.Metric) > limits.ProgressNameBytes || !runmetrics.IsNonFiniteValue(d.Value) {
 		return invalidFieldError("divergence", "invalid divergence of task %s", task.Id)
 	}
 	if !state.IsTaskLive(task.State) { // the final report is newer than the observation

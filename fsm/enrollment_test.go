@@ -169,10 +169,3 @@ func TestEnrollmentOfAbsentNodeIsCollected(t *testing.T) {
 		}
 	}
 }
-
-func TestStateVersion6IgnoresReusableTokens(t *testing.T) {
-	r := newEnrollmentFixture(t, 6)
-	r.addNode("n-a", 1)
-	r.checkPoolLabel("n-a", "secure")
-	r.applyAndCheckError("was already used by n-a", joinCommand("t-1", "n-b", 2))
-}

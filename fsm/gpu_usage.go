@@ -34,9 +34,6 @@ func (g gpuTime) Plus(o gpuTime) gpuTime {
 
 // chargeGPUMeters charges the readings of running tasks. A reading of an ended task is ignored.
 func (a *applier) chargeGPUMeters(c *pb.ChargeGpuMeters, r *pb.Result) *pb.Fault {
-	if !a.txn.Supports(stateversion.GPUUsage) {
-		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support GPU usage accounting yet")
-	}
 	if len(c.GetReadings()) > limits.GPUMeterReadings {
 		return limitError("split the request into smaller batches", "the command has %d GPU readings; the limit is %d", len(c.Readings), limits.GPUMeterReadings)
 	}

@@ -11,9 +11,6 @@ import (
 // reportIdleGPUs applies a queue's idle policy to a job. A report about an attempt that no longer
 // runs is ignored.
 func (a *applier) reportIdleGPUs(c *pb.ReportIdleGpus, r *pb.Result) *pb.Fault {
-	if !a.txn.Supports(stateversion.IdleGPUs) {
-		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support idle GPU policies yet")
-	}
 	job, attempt := a.txn.Job(c.GetJobId()), a.txn.Attempt(c.GetJobId(), c.GetEpoch())
 	if !state.CanHaveIdleGPUs(job, attempt) {
 		r.Ignored++

@@ -12,7 +12,7 @@ import (
 func (a *applier) maintenanceName(c *pb.DrainNode, n *pb.Node) (string, *pb.Fault) {
 	name := c.Maintenance
 	switch {
-	case name == "" || !a.txn.Supports(stateversion.Hooks):
+	case name == "":
 		return "", nil
 	case !state.IsValidID(name):
 		return "", withHint(invalidFieldError("maintenance", "invalid maintenance name %q", truncateText(name)), "use a short name without spaces, such as driver-580")

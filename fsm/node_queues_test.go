@@ -55,14 +55,6 @@ func TestNodeKeepsQueueLimit(t *testing.T) {
 	r.checkNodeQueues("n-c", "blue")
 }
 
-func TestQueueLimitIsIgnoredBeforeVersion8(t *testing.T) {
-	r := newEnrollmentFixture(t, 7)
-	r.applyAndCheckError("", queueLimitedTokenCommand("t-red", &pb.NodePresets{}, "red"))
-	r.applyAndCheckError("", joinCommand("t-red", "n-a", 1))
-	r.applyAndCheckError("", registerWithQueues("n-a", 1, "red"))
-	r.checkNodeQueues("n-a")
-}
-
 func TestLimitedNodeGetsNoTaskOrLogOfOtherQueue(t *testing.T) {
 	r := newEnrollmentFixture(t, 8)
 	r.applyAndCheckError("", queueLimitedTokenCommand("t-red", nil, "red"))

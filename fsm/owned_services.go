@@ -99,7 +99,7 @@ func (a *applier) stopOwnedServices(owner *pb.Job) *pb.Fault {
 // placeRun places a gang and the replicas that must start with it, and installs the API key of the
 // gang's tasks. The caller rolls back all of them after an error.
 func (a *applier) placeRun(g *pb.GangPlacement) *pb.Fault {
-	if f := a.placeGang(g); f != nil || !a.txn.Supports(stateversion.OwnedServices) {
+	if f := a.placeGang(g); f != nil {
 		return f
 	}
 	for _, replica := range g.Replicas {

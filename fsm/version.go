@@ -75,8 +75,8 @@ func (a *applier) setStateVersion(now *pb.ClusterMeta, version uint32) {
 // recording a backup.
 func (a *applier) changeCluster(c *pb.ChangeCluster) *pb.Fault {
 	now := a.txn.Cluster()
-	if now == nil || !a.txn.Supports(stateversion.Recovery) {
-		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support backups yet")
+	if now == nil {
+		return conflictError("start the first server with --bootstrap", "cannot change the cluster because it is not initialized")
 	}
 	next, event, f := a.txn.ApplyClusterChange(now, c)
 	if f != nil {

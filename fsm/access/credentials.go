@@ -84,7 +84,7 @@ func CredentialNotFoundError(id string) *pb.Fault {
 func (a *accessChange) revokeCredential(id string) *pb.Fault {
 	all := a.before.ListCredentials(a.txn, a.txn.TimeMS())
 	i := slices.IndexFunc(all, func(k ListedCredential) bool { return k.View.Id == id })
-	if !supportsLimits(a.txn) || i < 0 || !a.before.CanRevoke(a.caller, all[i]) {
+	if i < 0 || !a.before.CanRevoke(a.caller, all[i]) {
 		return CredentialNotFoundError(id)
 	}
 	if a.txn.Token(id) != nil {

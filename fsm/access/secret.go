@@ -114,9 +114,6 @@ func CheckQueueHasNoSecrets(r SecretReader, queue string) *pb.Fault {
 // version, because the ciphertext is bound to the version. If two updates race, one is rejected and
 // must encrypt the value again.
 func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
-	if !txn.Supports(stateversion.Secrets) {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support secrets yet")
-	}
 	if len(c.User) > state.MaxIDBytes {
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "user", "", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -63,13 +62,13 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string)
 		stored.Creator, stored.LoginTtlMs, stored.ExpireLogin = truncateText(creator), min(max(k.LoginTtlMs, 0), credentialRetentionMS), k.ExpireLogin
 	}
 	grantee := memberRoleText[k.Role]
-	if k.Reusable != nil && txn.Supports(stateversion.Enrollment) {
+	if k.Reusable != nil {
 		if f := checkPresets(k); f != nil {
 			return f
 		}
 		stored.Reusable, grantee = proto.CloneOf(k.Reusable), "any number of agents"
 	}
-	if len(k.NodeQueues) > 0 && txn.Supports(stateversion.NodeQueues) {
+	if len(k.NodeQueues) > 0 {
 		if f := checkNodeQueues(k); f != nil {
 			return f
 		}

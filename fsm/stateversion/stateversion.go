@@ -3,6 +3,12 @@
 // Servers of different releases apply the same log during an upgrade, and must compute the same
 // state. Code therefore checks State.Supports or Txn.Supports before it uses a behavior that an
 // earlier release lacks. fsm.StateVersion is the newest version.
+//
+// A check stays as long as its removal would change a stored byte for any log that a release can have
+// written. The servers of a cluster replay from different snapshots, so their state hashes would differ.
+// A command or a field that only the leader sets needs no check, because no leader proposes it before its
+// version. A message that the leader copies from a client or an agent needs one, because an old leader
+// keeps the fields that it does not know.
 package stateversion
 
 // FirstRelease is the state version of the first release. No release created a cluster with a
@@ -22,7 +28,6 @@ const (
 	Archive           = 6 // the job archive, deletion of unused job names, the limit on idempotency keys
 	ArrayIndices      = 6 // explicit array indices, and per-index dependencies and output names
 	GPUCharging       = 6 // tasks are charged for GPU capacity that they make unusable
-	JobChanges        = 6 // the ChangeJob command
 	JobTotals         = 6 // lifetime job totals and the time of the last backup
 	KeyRing           = 6 // the key ring and key rotation
 	LargeQueue        = 6 // a limit of more than a million unfinished jobs
@@ -30,7 +35,6 @@ const (
 	NodeKeys          = 6 // agent key hashes in node records
 	OutputDisk        = 6 // disk space allocated for task outputs
 	Reachability      = 6 // node reports of reachability and mountable directories
-	Recovery          = 6 // cluster generations and the state after a restore
 	Remarks           = 6 // the Remark command
 	Results           = 6 // tasks succeed although an output was not stored; array results are retained separately
 	RetryBackoff      = 6 // retry backoff and blameless failures
@@ -85,7 +89,6 @@ const (
 	JobControl       = 8 // job numbers, singleton jobs, requeue, start times and Slurm jobs
 	MultiTeam        = 8 // the setting security.multi_team
 	NodeQueues       = 8 // join tokens that limit their nodes to queues
-	NodePools        = 8 // node pools and their hosts
 	Notifications    = 8 // notification destinations, the outbox and JobSpec.notify
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the
 	// artifact names below the queue's name.
