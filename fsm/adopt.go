@@ -78,6 +78,7 @@ func (a *applier) adoptVersion(c *pb.HoldArtifact, next *pb.ArtifactVersion) *pb
 	}
 	if artifact == nil {
 		artifact = &pb.Artifact{Name: c.Artifact, Owner: from.Owner, Queue: from.Queue, CreatedMs: next.CreatedMs}
+		artifact.Made = a.txn.LastDeletedVersion(c.Artifact)
 	}
 	artifact = state.CopyArtifact(artifact)
 	artifact.Made, artifact.Newest = max(artifact.Made, next.Version), max(artifact.Newest, next.Version)
@@ -111,13 +112,18 @@ func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) st
 	return ""
 }
 
-// nextArtifactVersion returns the number for a new version of an artifact. After a restore, the
-// number skips the numbers that an earlier generation may have used.
+// nextArtifactVersion returns the number for a new version of an artifact. A new artifact continues
+// the numbers of a deleted artifact with the same name. After a restore, the number also skips the
+// numbers that an earlier generation may have used.
 func (a *applier) nextArtifactVersion(artifact *pb.Artifact) uint64 {
 	if !a.txn.Supports(stateversion.DurableContent) {
 		return artifact.Made + 1
 	}
-	return compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(artifact.Made)
+	last := artifact.Made
+	if last == 0 {
+		last = a.txn.LastDeletedVersion(artifact.Name)
+	}
+	return compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(last)
 }
 
 // nextChildNumber returns the number for a new run of a cron job or a new replica of a service. If

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -69,6 +70,23 @@ func TestClusterRestoredFromBackupAdoptsArtifactsOnNodes(t *testing.T) {
 		Version: &pb.ArtifactVersion{Artifact: "model", ManifestSha256: make([]byte, 32), ContentName: "w"}}}}})
 	if got := k.fsm.State().Artifact("model").GetNewest(); got != 2000001 {
 		t.Errorf("the first artifact version after the restore has number %d, want 2000001", got)
+	}
+}
+
+func TestAdoptedVersionDoesNotRestartNumbersOfDeletedArtifact(t *testing.T) {
+	k := newRestoredScenario(t)
+	k.runLine("publish n-a model new user=ann")
+	k.runLine("unpublish model all=1 user=ann")
+	hold := &pb.HoldArtifact{NodeId: "n-b", Artifact: "model", Version: 4, ManifestSha256: contentDigest("old"),
+		Content: &pb.ArtifactVersion{ContentName: "w"}, Provenance: &pb.ArtifactProvenance{Generation: 1, Owner: "ann", User: "ann"}}
+	k.applyCommands([]*pb.Command{{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}}})
+	k.runLine("publish n-a model newer user=ann")
+	var got []uint64
+	for v := range k.fsm.State().ArtifactVersions("model") {
+		got = append(got, v.Version)
+	}
+	if want := []uint64{4, 2000002}; !slices.Equal(got, want) {
+		t.Errorf("ArtifactVersions(model) has the numbers %d, want %d", got, want)
 	}
 }
 

@@ -95,6 +95,9 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 func (a *applier) updateArtifactAfterRemoval(v *pb.ArtifactVersion) {
 	left := a.txn.ArtifactVersions(v.Artifact)
 	if len(left) == 0 {
+		if a.txn.Supports(stateversion.LastingNumbers) && a.canNumbersRestart(v) {
+			a.txn.RecordDeletedArtifact(a.txn.Artifact(v.Artifact))
+		}
 		a.txn.DeleteArtifact(v.Artifact)
 		return
 	}
@@ -102,6 +105,17 @@ func (a *applier) updateArtifactAfterRemoval(v *pb.ArtifactVersion) {
 	artifact.Newest = left[len(left)-1].Version
 	artifact.Tags = slices.DeleteFunc(slices.Clone(artifact.Tags), func(t *pb.ArtifactTag) bool { return t.Version == v.Version })
 	a.txn.PutArtifact(artifact)
+}
+
+// canNumbersRestart reports whether the deletion of v, the last version of an artifact, could lead to a
+// repeated number. A volume has its own counter, and the name of written files belongs to one job. Records
+// for those many names would crowd out the names that users choose.
+func (a *applier) canNumbersRestart(v *pb.ArtifactVersion) bool {
+	if !a.isWrittenFilesArtifact(v.Artifact) {
+		return !a.isVolumeArtifact(v.Artifact)
+	}
+	job := a.txn.Job(v.JobId)
+	return job != nil && !state.IsJobFinished(job.State) && v.Artifact == state.WrittenFilesArtifact(job, v.Rank)
 }
 
 func (a *applier) formatRemovedVersions(all []*pb.ArtifactVersion) string {

@@ -46,6 +46,7 @@ const (
 	tableDeletedJobs
 	tableSiteRuns
 	tableRemovedVolumes
+	tableDeletedArtifacts
 )
 
 // hashSum is an incremental hash of a set of records: the sum of the records' SHA-256 digests

@@ -24,6 +24,7 @@ func checkArtifacts(c *invariantChecker) {
 			}
 		}
 	}
+	checkDeletedArtifacts(c)
 	for v := range c.s.ArtifactVersions("") {
 		checkArtifactVersion(c, v)
 	}

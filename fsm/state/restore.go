@@ -76,6 +76,8 @@ func (s *State) SnapshotRecords() iter.Seq[*pb.SnapshotRecord] {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_DeletedJob{DeletedJob: r}}
 		}) && yieldRecords(s.SiteRuns(), yield, func(r *pb.SiteRun) *pb.SnapshotRecord {
 			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_SiteRun{SiteRun: r}}
+		}) && yieldRecords(s.deletedArtifacts.recordsWithPrefix(nil), yield, func(r *pb.DeletedArtifacts) *pb.SnapshotRecord {
+			return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_DeletedArtifacts{DeletedArtifacts: r}}
 		})
 	}
 }
@@ -184,6 +186,8 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 		return loadRecord(r, &t.removedVolumes, []byte(rec.RemovedVolume.GetId()), rec.RemovedVolume)
 	case *pb.SnapshotRecord_SiteRun:
 		return loadRecord(r, &t.siteRuns, []byte(rec.SiteRun.GetJobId()), rec.SiteRun)
+	case *pb.SnapshotRecord_DeletedArtifacts:
+		return loadRecord(r, &t.deletedArtifacts, deletedArtifactsKey(rec.DeletedArtifacts.GetBucket()), rec.DeletedArtifacts)
 	}
 	return fmt.Errorf("the snapshot contains a record type that is unknown to this llmos version")
 }

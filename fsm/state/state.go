@@ -66,6 +66,8 @@ type State struct {
 
 	siteRuns rowTree[*pb.SiteRun] // by job ID
 
+	deletedArtifacts rowTree[*pb.DeletedArtifacts] // by bucket
+
 	indexes
 }
 
@@ -140,6 +142,8 @@ func New() *State {
 		pools:          newRowTree[*pb.Pool](), poolHosts: newRowTree[*pb.PoolHost](),
 		volumes:        newRowTree[*pb.Volume](),
 		removedVolumes: newRowTree[*pb.RemovedVolume](),
+
+		deletedArtifacts: newRowTree[*pb.DeletedArtifacts](),
 
 		siteRuns: newRowTree[*pb.SiteRun](),
 		indexes: indexes{

@@ -108,6 +108,8 @@ type Txn struct {
 	removedVolumes tableEditor[*pb.RemovedVolume]
 
 	siteRuns tableEditor[*pb.SiteRun]
+
+	deletedArtifacts tableEditor[*pb.DeletedArtifacts]
 }
 
 // Begin starts the transaction for the log entry at index. The new state's time is timeMS, but
@@ -156,6 +158,7 @@ func (t *Txn) openTables(s *State, j *btree.Journal) {
 	t.nodeVolumes = btree.NewEditor(s.nodeVolumes, j)
 	t.volumeJobs = btree.NewEditor(s.volumeJobs, j)
 	t.siteRuns = newTableEditor(tableSiteRuns, s.siteRuns, j)
+	t.deletedArtifacts = newTableEditor(tableDeletedArtifacts, s.deletedArtifacts, j)
 	t.finishedByOrder, t.unfinished, t.finishedByTime = btree.NewEditor(s.finishedByOrder, j), btree.NewEditor(s.unfinished, j), btree.NewEditor(s.finishedByTime, j)
 	t.jobNames, t.takenNames, t.taskCounts = btree.NewEditor(s.jobNames, j), btree.NewEditor(s.takenNames, j), btree.NewEditor(s.taskCounts, j)
 	t.outputWriters = btree.NewEditor(s.outputWriters, j)
@@ -243,6 +246,7 @@ func (t *Txn) Commit() *State {
 	n.volumes = t.volumes.commitAndHash(&t.hash, &t.hasher)
 	n.removedVolumes = t.removedVolumes.commitAndHash(&t.hash, &t.hasher)
 	n.siteRuns = t.siteRuns.commitAndHash(&t.hash, &t.hasher)
+	n.deletedArtifacts = t.deletedArtifacts.commitAndHash(&t.hash, &t.hasher)
 	n.hash = t.hash
 	n.indexes = indexes{
 		finishedByOrder: t.finishedByOrder.Commit(), active: t.active.Commit(), unfinished: t.unfinished.Commit(), finishedByTime: t.finishedByTime.Commit(),

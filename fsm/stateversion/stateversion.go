@@ -200,4 +200,5 @@ const (
 	TaskUmask       = 11 // RoleSpec.umask
 	LastingResults  = 11 // the checkpoints and written files of a finished job do not expire, and an event records each deletion
 	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user
+	LastingNumbers  = 11 // an artifact continues the version numbers of a deleted artifact with the same name
 )

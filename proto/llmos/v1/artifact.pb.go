@@ -236,7 +236,8 @@ type Artifact struct {
 	Tags        []*ArtifactTag `protobuf:"bytes,5,rep,name=tags,proto3" json:"tags,omitempty"`
 	CreatedMs   int64          `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
 	ModifyIndex uint64         `protobuf:"varint,7,opt,name=modify_index,json=modifyIndex,proto3" json:"modify_index,omitempty"`
-	// Number of versions ever created. Version numbers start at 1 and are never reused.
+	// Highest version number so far. Numbers are never reused, even if the artifact is deleted and
+	// created again.
 	Made          uint64 `protobuf:"varint,8,opt,name=made,proto3" json:"made,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -328,6 +329,122 @@ func (x *Artifact) GetMade() uint64 {
 	return 0
 }
 
+// DeletedArtifacts keeps the highest version numbers of the deleted artifacts whose names hash to one
+// bucket.
+type DeletedArtifacts struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Bucket    uint32                 `protobuf:"varint,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	Artifacts []*DeletedArtifact     `protobuf:"bytes,2,rep,name=artifacts,proto3" json:"artifacts,omitempty"` // Each has a number above floor.
+	// No deleted artifact of the bucket that the list omits had a higher version number.
+	Floor         uint64 `protobuf:"varint,3,opt,name=floor,proto3" json:"floor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletedArtifacts) Reset() {
+	*x = DeletedArtifacts{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletedArtifacts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletedArtifacts) ProtoMessage() {}
+
+func (x *DeletedArtifacts) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletedArtifacts.ProtoReflect.Descriptor instead.
+func (*DeletedArtifacts) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DeletedArtifacts) GetBucket() uint32 {
+	if x != nil {
+		return x.Bucket
+	}
+	return 0
+}
+
+func (x *DeletedArtifacts) GetArtifacts() []*DeletedArtifact {
+	if x != nil {
+		return x.Artifacts
+	}
+	return nil
+}
+
+func (x *DeletedArtifacts) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
+}
+
+// DeletedArtifact is the highest version number that a name has had.
+type DeletedArtifact struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NameHash      uint64                 `protobuf:"fixed64,1,opt,name=name_hash,json=nameHash,proto3" json:"name_hash,omitempty"`
+	Made          uint64                 `protobuf:"varint,2,opt,name=made,proto3" json:"made,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletedArtifact) Reset() {
+	*x = DeletedArtifact{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletedArtifact) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletedArtifact) ProtoMessage() {}
+
+func (x *DeletedArtifact) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletedArtifact.ProtoReflect.Descriptor instead.
+func (*DeletedArtifact) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DeletedArtifact) GetNameHash() uint64 {
+	if x != nil {
+		return x.NameHash
+	}
+	return 0
+}
+
+func (x *DeletedArtifact) GetMade() uint64 {
+	if x != nil {
+		return x.Made
+	}
+	return 0
+}
+
 // ArtifactTag is a name for an artifact version. A tag can be moved to another version.
 type ArtifactTag struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -339,7 +456,7 @@ type ArtifactTag struct {
 
 func (x *ArtifactTag) Reset() {
 	*x = ArtifactTag{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -351,7 +468,7 @@ func (x *ArtifactTag) String() string {
 func (*ArtifactTag) ProtoMessage() {}
 
 func (x *ArtifactTag) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -364,7 +481,7 @@ func (x *ArtifactTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactTag.ProtoReflect.Descriptor instead.
 func (*ArtifactTag) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ArtifactTag) GetName() string {
@@ -440,7 +557,7 @@ type ArtifactVersion struct {
 
 func (x *ArtifactVersion) Reset() {
 	*x = ArtifactVersion{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -452,7 +569,7 @@ func (x *ArtifactVersion) String() string {
 func (*ArtifactVersion) ProtoMessage() {}
 
 func (x *ArtifactVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -465,7 +582,7 @@ func (x *ArtifactVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactVersion.ProtoReflect.Descriptor instead.
 func (*ArtifactVersion) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ArtifactVersion) GetArtifact() string {
@@ -656,7 +773,7 @@ type ArrayPart struct {
 
 func (x *ArrayPart) Reset() {
 	*x = ArrayPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +785,7 @@ func (x *ArrayPart) String() string {
 func (*ArrayPart) ProtoMessage() {}
 
 func (x *ArrayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +798,7 @@ func (x *ArrayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayPart.ProtoReflect.Descriptor instead.
 func (*ArrayPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ArrayPart) GetArray() string {
@@ -723,7 +840,7 @@ type BuildInput struct {
 
 func (x *BuildInput) Reset() {
 	*x = BuildInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -735,7 +852,7 @@ func (x *BuildInput) String() string {
 func (*BuildInput) ProtoMessage() {}
 
 func (x *BuildInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -748,7 +865,7 @@ func (x *BuildInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildInput.ProtoReflect.Descriptor instead.
 func (*BuildInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BuildInput) GetName() string {
@@ -781,7 +898,7 @@ type ArtifactOrigin struct {
 
 func (x *ArtifactOrigin) Reset() {
 	*x = ArtifactOrigin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +910,7 @@ func (x *ArtifactOrigin) String() string {
 func (*ArtifactOrigin) ProtoMessage() {}
 
 func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +923,7 @@ func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactOrigin.ProtoReflect.Descriptor instead.
 func (*ArtifactOrigin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ArtifactOrigin) GetQueue() string {
@@ -842,7 +959,7 @@ type ArtifactPin struct {
 
 func (x *ArtifactPin) Reset() {
 	*x = ArtifactPin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +971,7 @@ func (x *ArtifactPin) String() string {
 func (*ArtifactPin) ProtoMessage() {}
 
 func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +984,7 @@ func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactPin.ProtoReflect.Descriptor instead.
 func (*ArtifactPin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ArtifactPin) GetUser() string {
@@ -905,7 +1022,7 @@ type ArtifactRef struct {
 
 func (x *ArtifactRef) Reset() {
 	*x = ArtifactRef{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +1034,7 @@ func (x *ArtifactRef) String() string {
 func (*ArtifactRef) ProtoMessage() {}
 
 func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1047,7 @@ func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactRef.ProtoReflect.Descriptor instead.
 func (*ArtifactRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ArtifactRef) GetName() string {
@@ -980,7 +1097,7 @@ type InputSpec struct {
 
 func (x *InputSpec) Reset() {
 	*x = InputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1109,7 @@ func (x *InputSpec) String() string {
 func (*InputSpec) ProtoMessage() {}
 
 func (x *InputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1122,7 @@ func (x *InputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InputSpec.ProtoReflect.Descriptor instead.
 func (*InputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *InputSpec) GetArtifact() *ArtifactRef {
@@ -1070,7 +1187,7 @@ type OutputSpec struct {
 
 func (x *OutputSpec) Reset() {
 	*x = OutputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1199,7 @@ func (x *OutputSpec) String() string {
 func (*OutputSpec) ProtoMessage() {}
 
 func (x *OutputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1212,7 @@ func (x *OutputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputSpec.ProtoReflect.Descriptor instead.
 func (*OutputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *OutputSpec) GetArtifact() string {
@@ -1173,7 +1290,7 @@ type PublishArtifact struct {
 
 func (x *PublishArtifact) Reset() {
 	*x = PublishArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +1302,7 @@ func (x *PublishArtifact) String() string {
 func (*PublishArtifact) ProtoMessage() {}
 
 func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +1315,7 @@ func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifact.ProtoReflect.Descriptor instead.
 func (*PublishArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PublishArtifact) GetVersion() *ArtifactVersion {
@@ -1271,7 +1388,7 @@ type HoldArtifact struct {
 
 func (x *HoldArtifact) Reset() {
 	*x = HoldArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1400,7 @@ func (x *HoldArtifact) String() string {
 func (*HoldArtifact) ProtoMessage() {}
 
 func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1413,7 @@ func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldArtifact.ProtoReflect.Descriptor instead.
 func (*HoldArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HoldArtifact) GetNodeId() string {
@@ -1377,7 +1494,7 @@ type ChangeArtifact struct {
 
 func (x *ChangeArtifact) Reset() {
 	*x = ChangeArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1506,7 @@ func (x *ChangeArtifact) String() string {
 func (*ChangeArtifact) ProtoMessage() {}
 
 func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1519,7 @@ func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifact.ProtoReflect.Descriptor instead.
 func (*ChangeArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ChangeArtifact) GetArtifact() *ArtifactRef {
@@ -1478,7 +1595,7 @@ type ArtifactScope struct {
 
 func (x *ArtifactScope) Reset() {
 	*x = ArtifactScope{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1607,7 @@ func (x *ArtifactScope) String() string {
 func (*ArtifactScope) ProtoMessage() {}
 
 func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1620,7 @@ func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactScope.ProtoReflect.Descriptor instead.
 func (*ArtifactScope) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ArtifactScope) GetQueue() string {
@@ -1527,7 +1644,7 @@ type RemoveArtifact struct {
 
 func (x *RemoveArtifact) Reset() {
 	*x = RemoveArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1539,7 +1656,7 @@ func (x *RemoveArtifact) String() string {
 func (*RemoveArtifact) ProtoMessage() {}
 
 func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1552,7 +1669,7 @@ func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifact.ProtoReflect.Descriptor instead.
 func (*RemoveArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveArtifact) GetArtifact() *ArtifactRef {
@@ -1607,7 +1724,7 @@ type ListArtifactsRequest struct {
 
 func (x *ListArtifactsRequest) Reset() {
 	*x = ListArtifactsRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1736,7 @@ func (x *ListArtifactsRequest) String() string {
 func (*ListArtifactsRequest) ProtoMessage() {}
 
 func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1749,7 @@ func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsRequest.ProtoReflect.Descriptor instead.
 func (*ListArtifactsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListArtifactsRequest) GetName() string {
@@ -1704,7 +1821,7 @@ type ListArtifactsResponse struct {
 
 func (x *ListArtifactsResponse) Reset() {
 	*x = ListArtifactsResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1833,7 @@ func (x *ListArtifactsResponse) String() string {
 func (*ListArtifactsResponse) ProtoMessage() {}
 
 func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1846,7 @@ func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsResponse.ProtoReflect.Descriptor instead.
 func (*ListArtifactsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListArtifactsResponse) GetArtifacts() []*ArtifactView {
@@ -1775,7 +1892,7 @@ type ResolveInputRequest struct {
 
 func (x *ResolveInputRequest) Reset() {
 	*x = ResolveInputRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1904,7 @@ func (x *ResolveInputRequest) String() string {
 func (*ResolveInputRequest) ProtoMessage() {}
 
 func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1917,7 @@ func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputRequest.ProtoReflect.Descriptor instead.
 func (*ResolveInputRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResolveInputRequest) GetQueue() string {
@@ -1845,7 +1962,7 @@ type ResolveInputResponse struct {
 
 func (x *ResolveInputResponse) Reset() {
 	*x = ResolveInputResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1857,7 +1974,7 @@ func (x *ResolveInputResponse) String() string {
 func (*ResolveInputResponse) ProtoMessage() {}
 
 func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1870,7 +1987,7 @@ func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputResponse.ProtoReflect.Descriptor instead.
 func (*ResolveInputResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResolveInputResponse) GetArtifact() *ArtifactRef {
@@ -1907,7 +2024,7 @@ type ArtifactView struct {
 
 func (x *ArtifactView) Reset() {
 	*x = ArtifactView{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2036,7 @@ func (x *ArtifactView) String() string {
 func (*ArtifactView) ProtoMessage() {}
 
 func (x *ArtifactView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2049,7 @@ func (x *ArtifactView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactView.ProtoReflect.Descriptor instead.
 func (*ArtifactView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ArtifactView) GetArtifact() *Artifact {
@@ -1965,7 +2082,7 @@ type ChangeArtifactRequest struct {
 
 func (x *ChangeArtifactRequest) Reset() {
 	*x = ChangeArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2094,7 @@ func (x *ChangeArtifactRequest) String() string {
 func (*ChangeArtifactRequest) ProtoMessage() {}
 
 func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2107,7 @@ func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ChangeArtifactRequest) GetChange() *ChangeArtifact {
@@ -2010,7 +2127,7 @@ type ChangeArtifactResponse struct {
 
 func (x *ChangeArtifactResponse) Reset() {
 	*x = ChangeArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2139,7 @@ func (x *ChangeArtifactResponse) String() string {
 func (*ChangeArtifactResponse) ProtoMessage() {}
 
 func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2152,7 @@ func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactResponse.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ChangeArtifactResponse) GetIndex() uint64 {
@@ -2063,7 +2180,7 @@ type RemoveArtifactRequest struct {
 
 func (x *RemoveArtifactRequest) Reset() {
 	*x = RemoveArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2192,7 @@ func (x *RemoveArtifactRequest) String() string {
 func (*RemoveArtifactRequest) ProtoMessage() {}
 
 func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2205,7 @@ func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactRequest.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RemoveArtifactRequest) GetArtifact() *ArtifactRef {
@@ -2122,7 +2239,7 @@ type RemoveArtifactResponse struct {
 
 func (x *RemoveArtifactResponse) Reset() {
 	*x = RemoveArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2251,7 @@ func (x *RemoveArtifactResponse) String() string {
 func (*RemoveArtifactResponse) ProtoMessage() {}
 
 func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2264,7 @@ func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactResponse.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveArtifactResponse) GetIndex() uint64 {
@@ -2187,7 +2304,7 @@ type PreparePushRequest struct {
 
 func (x *PreparePushRequest) Reset() {
 	*x = PreparePushRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2199,7 +2316,7 @@ func (x *PreparePushRequest) String() string {
 func (*PreparePushRequest) ProtoMessage() {}
 
 func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2212,7 +2329,7 @@ func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushRequest.ProtoReflect.Descriptor instead.
 func (*PreparePushRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PreparePushRequest) GetName() string {
@@ -2278,7 +2395,7 @@ type PreparePushResponse struct {
 
 func (x *PreparePushResponse) Reset() {
 	*x = PreparePushResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2407,7 @@ func (x *PreparePushResponse) String() string {
 func (*PreparePushResponse) ProtoMessage() {}
 
 func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2420,7 @@ func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushResponse.ProtoReflect.Descriptor instead.
 func (*PreparePushResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PreparePushResponse) GetNodeId() string {
@@ -2352,7 +2469,7 @@ type PublishArtifactRequest struct {
 
 func (x *PublishArtifactRequest) Reset() {
 	*x = PublishArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2481,7 @@ func (x *PublishArtifactRequest) String() string {
 func (*PublishArtifactRequest) ProtoMessage() {}
 
 func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2494,7 @@ func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactRequest.ProtoReflect.Descriptor instead.
 func (*PublishArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PublishArtifactRequest) GetName() string {
@@ -2467,7 +2584,7 @@ type PublishArtifactResponse struct {
 
 func (x *PublishArtifactResponse) Reset() {
 	*x = PublishArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2479,7 +2596,7 @@ func (x *PublishArtifactResponse) String() string {
 func (*PublishArtifactResponse) ProtoMessage() {}
 
 func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2492,7 +2609,7 @@ func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactResponse.ProtoReflect.Descriptor instead.
 func (*PublishArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PublishArtifactResponse) GetIndex() uint64 {
@@ -2526,7 +2643,7 @@ type SendContentInput struct {
 
 func (x *SendContentInput) Reset() {
 	*x = SendContentInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2655,7 @@ func (x *SendContentInput) String() string {
 func (*SendContentInput) ProtoMessage() {}
 
 func (x *SendContentInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2668,7 @@ func (x *SendContentInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentInput.ProtoReflect.Descriptor instead.
 func (*SendContentInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SendContentInput) GetInput() isSendContentInput_Input {
@@ -2626,7 +2743,7 @@ type SendContentStart struct {
 
 func (x *SendContentStart) Reset() {
 	*x = SendContentStart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2638,7 +2755,7 @@ func (x *SendContentStart) String() string {
 func (*SendContentStart) ProtoMessage() {}
 
 func (x *SendContentStart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2651,7 +2768,7 @@ func (x *SendContentStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentStart.ProtoReflect.Descriptor instead.
 func (*SendContentStart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SendContentStart) GetNodeId() string {
@@ -2703,7 +2820,7 @@ type DirectOffer struct {
 
 func (x *DirectOffer) Reset() {
 	*x = DirectOffer{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2715,7 +2832,7 @@ func (x *DirectOffer) String() string {
 func (*DirectOffer) ProtoMessage() {}
 
 func (x *DirectOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2728,7 +2845,7 @@ func (x *DirectOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectOffer.ProtoReflect.Descriptor instead.
 func (*DirectOffer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DirectOffer) GetToken() []byte {
@@ -2773,7 +2890,7 @@ type ContentUploader struct {
 
 func (x *ContentUploader) Reset() {
 	*x = ContentUploader{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2785,7 +2902,7 @@ func (x *ContentUploader) String() string {
 func (*ContentUploader) ProtoMessage() {}
 
 func (x *ContentUploader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2798,7 +2915,7 @@ func (x *ContentUploader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
 func (*ContentUploader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContentUploader) GetId() string {
@@ -2839,7 +2956,7 @@ type SendContentOutput struct {
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +2968,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +2981,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -2940,7 +3057,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2952,7 +3069,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2965,7 +3082,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -2986,7 +3103,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3115,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3128,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -3040,7 +3157,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3169,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3182,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -3103,7 +3220,7 @@ type ContentStat struct {
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3232,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3245,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ContentStat) GetName() string {
@@ -3173,7 +3290,7 @@ type StatContentRequest struct {
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3302,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3315,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -3251,7 +3368,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3380,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3393,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -3358,7 +3475,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3487,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3500,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -3469,7 +3586,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3481,7 +3598,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3494,7 +3611,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -3551,7 +3668,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3563,7 +3680,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3576,7 +3693,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -3690,7 +3807,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3702,7 +3819,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3715,7 +3832,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -3785,7 +3902,7 @@ type HubSelection struct {
 
 func (x *HubSelection) Reset() {
 	*x = HubSelection{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3797,7 +3914,7 @@ func (x *HubSelection) String() string {
 func (*HubSelection) ProtoMessage() {}
 
 func (x *HubSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3810,7 +3927,7 @@ func (x *HubSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
 func (*HubSelection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HubSelection) GetDirectory() string {
@@ -3865,7 +3982,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +3994,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +4007,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -3956,7 +4073,14 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12!\n" +
 	"\fmodify_index\x18\a \x01(\x04R\vmodifyIndex\x12\x12\n" +
-	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
+	"\x04made\x18\b \x01(\x04R\x04made\"y\n" +
+	"\x10DeletedArtifacts\x12\x16\n" +
+	"\x06bucket\x18\x01 \x01(\rR\x06bucket\x127\n" +
+	"\tartifacts\x18\x02 \x03(\v2\x19.llmos.v1.DeletedArtifactR\tartifacts\x12\x14\n" +
+	"\x05floor\x18\x03 \x01(\x04R\x05floor\"B\n" +
+	"\x0fDeletedArtifact\x12\x1b\n" +
+	"\tname_hash\x18\x01 \x01(\x06R\bnameHash\x12\x12\n" +
+	"\x04made\x18\x02 \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"\x8c\a\n" +
@@ -4276,116 +4400,119 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputLayout)(0),                // 0: llmos.v1.InputLayout
 	(InputShard)(0),                 // 1: llmos.v1.InputShard
 	(InputUse)(0),                   // 2: llmos.v1.InputUse
 	(OutputRanks)(0),                // 3: llmos.v1.OutputRanks
 	(*Artifact)(nil),                // 4: llmos.v1.Artifact
-	(*ArtifactTag)(nil),             // 5: llmos.v1.ArtifactTag
-	(*ArtifactVersion)(nil),         // 6: llmos.v1.ArtifactVersion
-	(*ArrayPart)(nil),               // 7: llmos.v1.ArrayPart
-	(*BuildInput)(nil),              // 8: llmos.v1.BuildInput
-	(*ArtifactOrigin)(nil),          // 9: llmos.v1.ArtifactOrigin
-	(*ArtifactPin)(nil),             // 10: llmos.v1.ArtifactPin
-	(*ArtifactRef)(nil),             // 11: llmos.v1.ArtifactRef
-	(*InputSpec)(nil),               // 12: llmos.v1.InputSpec
-	(*OutputSpec)(nil),              // 13: llmos.v1.OutputSpec
-	(*PublishArtifact)(nil),         // 14: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),            // 15: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),          // 16: llmos.v1.ChangeArtifact
-	(*ArtifactScope)(nil),           // 17: llmos.v1.ArtifactScope
-	(*RemoveArtifact)(nil),          // 18: llmos.v1.RemoveArtifact
-	(*ListArtifactsRequest)(nil),    // 19: llmos.v1.ListArtifactsRequest
-	(*ListArtifactsResponse)(nil),   // 20: llmos.v1.ListArtifactsResponse
-	(*ResolveInputRequest)(nil),     // 21: llmos.v1.ResolveInputRequest
-	(*ResolveInputResponse)(nil),    // 22: llmos.v1.ResolveInputResponse
-	(*ArtifactView)(nil),            // 23: llmos.v1.ArtifactView
-	(*ChangeArtifactRequest)(nil),   // 24: llmos.v1.ChangeArtifactRequest
-	(*ChangeArtifactResponse)(nil),  // 25: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactRequest)(nil),   // 26: llmos.v1.RemoveArtifactRequest
-	(*RemoveArtifactResponse)(nil),  // 27: llmos.v1.RemoveArtifactResponse
-	(*PreparePushRequest)(nil),      // 28: llmos.v1.PreparePushRequest
-	(*PreparePushResponse)(nil),     // 29: llmos.v1.PreparePushResponse
-	(*PublishArtifactRequest)(nil),  // 30: llmos.v1.PublishArtifactRequest
-	(*PublishArtifactResponse)(nil), // 31: llmos.v1.PublishArtifactResponse
-	(*SendContentInput)(nil),        // 32: llmos.v1.SendContentInput
-	(*SendContentStart)(nil),        // 33: llmos.v1.SendContentStart
-	(*DirectOffer)(nil),             // 34: llmos.v1.DirectOffer
-	(*ContentUploader)(nil),         // 35: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 36: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 37: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 38: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 39: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 40: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 41: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 42: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 43: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 44: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 45: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 46: llmos.v1.FetchProgress
-	(*HubSelection)(nil),            // 47: llmos.v1.HubSelection
-	(*ArtifactProvenance)(nil),      // 48: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 49: llmos.v1.ArtifactStoreStatus
-	(*SitePart)(nil),                // 50: llmos.v1.SitePart
-	(*VolumeState)(nil),             // 51: llmos.v1.VolumeState
-	(*RightsLimit)(nil),             // 52: llmos.v1.RightsLimit
-	(*VolumeProvenance)(nil),        // 53: llmos.v1.VolumeProvenance
+	(*DeletedArtifacts)(nil),        // 5: llmos.v1.DeletedArtifacts
+	(*DeletedArtifact)(nil),         // 6: llmos.v1.DeletedArtifact
+	(*ArtifactTag)(nil),             // 7: llmos.v1.ArtifactTag
+	(*ArtifactVersion)(nil),         // 8: llmos.v1.ArtifactVersion
+	(*ArrayPart)(nil),               // 9: llmos.v1.ArrayPart
+	(*BuildInput)(nil),              // 10: llmos.v1.BuildInput
+	(*ArtifactOrigin)(nil),          // 11: llmos.v1.ArtifactOrigin
+	(*ArtifactPin)(nil),             // 12: llmos.v1.ArtifactPin
+	(*ArtifactRef)(nil),             // 13: llmos.v1.ArtifactRef
+	(*InputSpec)(nil),               // 14: llmos.v1.InputSpec
+	(*OutputSpec)(nil),              // 15: llmos.v1.OutputSpec
+	(*PublishArtifact)(nil),         // 16: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),            // 17: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),          // 18: llmos.v1.ChangeArtifact
+	(*ArtifactScope)(nil),           // 19: llmos.v1.ArtifactScope
+	(*RemoveArtifact)(nil),          // 20: llmos.v1.RemoveArtifact
+	(*ListArtifactsRequest)(nil),    // 21: llmos.v1.ListArtifactsRequest
+	(*ListArtifactsResponse)(nil),   // 22: llmos.v1.ListArtifactsResponse
+	(*ResolveInputRequest)(nil),     // 23: llmos.v1.ResolveInputRequest
+	(*ResolveInputResponse)(nil),    // 24: llmos.v1.ResolveInputResponse
+	(*ArtifactView)(nil),            // 25: llmos.v1.ArtifactView
+	(*ChangeArtifactRequest)(nil),   // 26: llmos.v1.ChangeArtifactRequest
+	(*ChangeArtifactResponse)(nil),  // 27: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactRequest)(nil),   // 28: llmos.v1.RemoveArtifactRequest
+	(*RemoveArtifactResponse)(nil),  // 29: llmos.v1.RemoveArtifactResponse
+	(*PreparePushRequest)(nil),      // 30: llmos.v1.PreparePushRequest
+	(*PreparePushResponse)(nil),     // 31: llmos.v1.PreparePushResponse
+	(*PublishArtifactRequest)(nil),  // 32: llmos.v1.PublishArtifactRequest
+	(*PublishArtifactResponse)(nil), // 33: llmos.v1.PublishArtifactResponse
+	(*SendContentInput)(nil),        // 34: llmos.v1.SendContentInput
+	(*SendContentStart)(nil),        // 35: llmos.v1.SendContentStart
+	(*DirectOffer)(nil),             // 36: llmos.v1.DirectOffer
+	(*ContentUploader)(nil),         // 37: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 38: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 39: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 40: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 41: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 42: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 43: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 44: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 45: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 46: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 47: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 48: llmos.v1.FetchProgress
+	(*HubSelection)(nil),            // 49: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 50: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 51: llmos.v1.ArtifactStoreStatus
+	(*SitePart)(nil),                // 52: llmos.v1.SitePart
+	(*VolumeState)(nil),             // 53: llmos.v1.VolumeState
+	(*RightsLimit)(nil),             // 54: llmos.v1.RightsLimit
+	(*VolumeProvenance)(nil),        // 55: llmos.v1.VolumeProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
-	5,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
-	10, // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	49, // 2: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
-	9,  // 3: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
-	8,  // 4: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
-	7,  // 5: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
-	50, // 6: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
-	51, // 7: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
-	52, // 8: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
-	11, // 9: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	1,  // 10: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	2,  // 11: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	0,  // 12: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
-	3,  // 13: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	6,  // 14: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	52, // 15: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
-	6,  // 16: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	48, // 17: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	11, // 18: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	10, // 19: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	17, // 20: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	11, // 21: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	23, // 22: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	11, // 23: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	2,  // 24: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
-	11, // 25: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	8,  // 26: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
-	4,  // 27: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	6,  // 28: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	16, // 29: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	11, // 30: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	33, // 31: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	39, // 32: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	35, // 33: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	37, // 34: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	40, // 35: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	34, // 36: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
-	38, // 37: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	11, // 38: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	37, // 39: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	39, // 40: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	44, // 41: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	34, // 42: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	35, // 43: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	40, // 44: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	47, // 45: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	53, // 46: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
-	47, // [47:47] is the sub-list for method output_type
-	47, // [47:47] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	7,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
+	6,  // 1: llmos.v1.DeletedArtifacts.artifacts:type_name -> llmos.v1.DeletedArtifact
+	12, // 2: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
+	51, // 3: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	11, // 4: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
+	10, // 5: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
+	9,  // 6: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
+	52, // 7: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
+	53, // 8: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
+	54, // 9: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	13, // 10: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	1,  // 11: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	2,  // 12: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	0,  // 13: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
+	3,  // 14: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	8,  // 15: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	54, // 16: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	8,  // 17: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	50, // 18: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	13, // 19: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	12, // 20: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	19, // 21: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	13, // 22: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	25, // 23: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	13, // 24: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	2,  // 25: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	13, // 26: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	10, // 27: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
+	4,  // 28: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	8,  // 29: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	18, // 30: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	13, // 31: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	35, // 32: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	41, // 33: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	37, // 34: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	39, // 35: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	42, // 36: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	36, // 37: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	40, // 38: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	13, // 39: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	39, // 40: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	41, // 41: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	46, // 42: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	36, // 43: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	37, // 44: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	42, // 45: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	49, // 46: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	55, // 47: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
+	48, // [48:48] is the sub-list for method output_type
+	48, // [48:48] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4400,17 +4527,17 @@ func file_llmos_v1_artifact_proto_init() {
 	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_volume_state_proto_init()
-	file_llmos_v1_artifact_proto_msgTypes[28].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[30].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[32].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[34].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[39].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[41].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -4422,7 +4549,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   45,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -3800,6 +3800,7 @@ type SnapshotRecord struct {
 	//	*SnapshotRecord_SiteRun
 	//	*SnapshotRecord_DeletedJob
 	//	*SnapshotRecord_RemovedVolume
+	//	*SnapshotRecord_DeletedArtifacts
 	Record        isSnapshotRecord_Record `protobuf_oneof:"record"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4130,6 +4131,15 @@ func (x *SnapshotRecord) GetRemovedVolume() *RemovedVolume {
 	return nil
 }
 
+func (x *SnapshotRecord) GetDeletedArtifacts() *DeletedArtifacts {
+	if x != nil {
+		if x, ok := x.Record.(*SnapshotRecord_DeletedArtifacts); ok {
+			return x.DeletedArtifacts
+		}
+	}
+	return nil
+}
+
 type isSnapshotRecord_Record interface {
 	isSnapshotRecord_Record()
 }
@@ -4262,6 +4272,10 @@ type SnapshotRecord_RemovedVolume struct {
 	RemovedVolume *RemovedVolume `protobuf:"bytes,3700,opt,name=removed_volume,json=removedVolume,proto3,oneof"`
 }
 
+type SnapshotRecord_DeletedArtifacts struct {
+	DeletedArtifacts *DeletedArtifacts `protobuf:"bytes,3800,opt,name=deleted_artifacts,json=deletedArtifacts,proto3,oneof"`
+}
+
 func (*SnapshotRecord_Cluster) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_Job) isSnapshotRecord_Record() {}
@@ -4325,6 +4339,8 @@ func (*SnapshotRecord_SiteRun) isSnapshotRecord_Record() {}
 func (*SnapshotRecord_DeletedJob) isSnapshotRecord_Record() {}
 
 func (*SnapshotRecord_RemovedVolume) isSnapshotRecord_Record() {}
+
+func (*SnapshotRecord_DeletedArtifacts) isSnapshotRecord_Record() {}
 
 // NameSequence stores the next sequence number for the IDs of jobs with a given name.
 type NameSequence struct {
@@ -4738,7 +4754,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x1d\n" +
 	"\n" +
-	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xff\r\n" +
+	"state_hash\x18\x05 \x01(\fR\tstateHash\"\xd1\x0e\n" +
 	"\x0eSnapshotRecord\x121\n" +
 	"\acluster\x18\x01 \x01(\v2\x15.llmos.v1.ClusterMetaH\x00R\acluster\x12!\n" +
 	"\x03job\x18\x02 \x01(\v2\r.llmos.v1.JobH\x00R\x03job\x12-\n" +
@@ -4783,7 +4799,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\vdeleted_job\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeletedJobB\x04\xc0\xf3\x18\n" +
 	"H\x00R\n" +
 	"deletedJob\x12G\n" +
-	"\x0eremoved_volume\x18\xf4\x1c \x01(\v2\x17.llmos.v1.RemovedVolumeB\x04\xc0\xf3\x18\vH\x00R\rremovedVolumeB\b\n" +
+	"\x0eremoved_volume\x18\xf4\x1c \x01(\v2\x17.llmos.v1.RemovedVolumeB\x04\xc0\xf3\x18\vH\x00R\rremovedVolume\x12P\n" +
+	"\x11deleted_artifacts\x18\xd8\x1d \x01(\v2\x1a.llmos.v1.DeletedArtifactsB\x04\xc0\xf3\x18\vH\x00R\x10deletedArtifactsB\b\n" +
 	"\x06record\"6\n" +
 	"\fNameSequence\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -4929,6 +4946,7 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*Volume)(nil),               // 120: llmos.v1.Volume
 	(*SiteRun)(nil),              // 121: llmos.v1.SiteRun
 	(*RemovedVolume)(nil),        // 122: llmos.v1.RemovedVolume
+	(*DeletedArtifacts)(nil),     // 123: llmos.v1.DeletedArtifacts
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -5063,11 +5081,12 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	121, // 129: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
 	93,  // 130: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
 	122, // 131: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	123, // 132: llmos.v1.SnapshotRecord.deleted_artifacts:type_name -> llmos.v1.DeletedArtifacts
+	133, // [133:133] is the sub-list for method output_type
+	133, // [133:133] is the sub-list for method input_type
+	133, // [133:133] is the sub-list for extension type_name
+	133, // [133:133] is the sub-list for extension extendee
+	0,   // [0:133] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -5183,6 +5202,7 @@ func file_llmos_v1_command_proto_init() {
 		(*SnapshotRecord_SiteRun)(nil),
 		(*SnapshotRecord_DeletedJob)(nil),
 		(*SnapshotRecord_RemovedVolume)(nil),
+		(*SnapshotRecord_DeletedArtifacts)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
