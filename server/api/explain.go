@@ -41,6 +41,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 		}
 	} else if why := s.serviceExplanation(job); why != nil {
 		x.Reason, x.Remedy, x.Details, x.ExpectedStartMs = why.Reason, why.Remedy, why.Details, why.ExpectedStartMs
+		x.Blocker = why.Blocker
 		explainServedVersions(ctx, st, job, x)
 	} else if job.Spec.GetArray() != nil {
 		jobreport.ExplainArray(st, job, jobreport.AllArrayTasks(s.b.Archive(), st, job.Id), s.explainPendingArrayJob, x)
@@ -154,6 +155,7 @@ func fillPendingExplanation(why, x *pb.Explanation) {
 	}
 	x.Reason, x.Remedy, x.Details = why.Reason, why.Remedy, why.Details
 	x.ExpectedStartMs, x.WouldStart, x.Position = why.ExpectedStartMs, why.WouldStart, why.Position
+	x.Blocker = why.Blocker
 }
 
 // explainPendingArrayJob is like pendingExplanation, but the reason is never empty.

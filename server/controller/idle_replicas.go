@@ -110,11 +110,13 @@ func (c *Controller) appendYieldCommands(commands []*pb.Command, plan *scheduler
 func (c *Controller) explainReplacingReplica(j *pb.Job, x *pb.Explanation) *pb.Explanation {
 	if claim := j.GetClaim(); claim.GetKind() == pb.ClaimKind_CLAIM_KIND_PREEMPT && claim.UntilMs > c.wallClockMS() {
 		x.Reason, x.Remedy = claim.Reason, "no action is needed; the freed capacity is reserved for this replica"
+		x.Blocker = nil
 		return x
 	}
 	if c.awaitsOldReplicas(j) {
 		x.Reason = "waiting for replicas of the old revision to stop"
 		x.Remedy = "no action is needed; the freed capacity is reserved for this replica"
+		x.Blocker = nil
 		return x
 	}
 	if !c.isAwaitedReplica(j) {

@@ -126,6 +126,12 @@ func explainBlockedAfterStop(plan *scheduler.Plan, st *state.State, serviceID, j
 func pendingReasonToProto(reason scheduler.PendingReason) *pb.Explanation {
 	x := &pb.Explanation{}
 	x.Reason, x.Remedy, x.Details = reason.Text, reason.Remedy, reason.Details
+	switch {
+	case reason.BlockedByUnbounded:
+		x.Blocker = &pb.Blocker{Kind: pb.BlockerKind_BLOCKER_KIND_UNBOUNDED_JOBS}
+	case reason.ClaimedBy != "":
+		x.Blocker = &pb.Blocker{Kind: pb.BlockerKind_BLOCKER_KIND_CLAIM, JobId: reason.ClaimedBy}
+	}
 	return x
 }
 

@@ -57,6 +57,7 @@ func (d *demand) explain(st *state.State, jobID string, spec *pb.JobSpec, x *pb.
 		return x
 	}
 	x = proto.CloneOf(x)
+	x.Blocker = nil
 	x.Details = slices.Concat(sizes, []string{"on the current nodes: " + x.Reason}, x.Details)
 	switch {
 	case len(awaited) > 0:

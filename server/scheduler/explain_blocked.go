@@ -121,7 +121,8 @@ func (p *Plan) explainHeldForOthers(job *Job) (PendingReason, bool) {
 			Remedy: "wait for that job to start or for capacity on other nodes, or raise this job's priority"}, true
 	}
 	if p.claimedJobID != "" && p.claimedJobID != job.ID {
-		return PendingReason{Cause: CauseBehind, Text: "the free capacity is reserved for " + p.claimedJobID + ", which is waiting for the rest of its resources",
+		return PendingReason{Cause: CauseBehind, ClaimedBy: p.claimedJobID,
+			Text:   "the free capacity is reserved for " + p.claimedJobID + ", which is waiting for the rest of its resources",
 			Remedy: "wait for more capacity to become free, or for the reserved capacity to be released"}, true
 	}
 	return PendingReason{}, false

@@ -50,6 +50,9 @@ type PendingReason struct {
 	Remedy  string
 	Field   string // responsible job file field, such as placement.where; may be empty
 	Details []string
+
+	BlockedByUnbounded bool   // with CauseCapacity: the job can start only after a user stops an unbounded attempt
+	ClaimedBy          string // with CauseBehind: ID of the job whose claim withholds the free capacity; may be empty
 }
 
 // CheckFeasible checks whether the job could run if all nodes were empty, ready and healthy. It

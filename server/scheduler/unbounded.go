@@ -65,6 +65,7 @@ func (p *Plan) explainBlockedByUnbounded(job *Job) PendingReason {
 		Text:  "needs resources in use by " + subject + ", which " + verb + " indefinitely",
 		Remedy: "request fewer resources, or free capacity with " + stop + " or llmos scale; " +
 			"no capacity is reserved for this job in the meantime",
+		BlockedByUnbounded: true,
 	}
 }
 

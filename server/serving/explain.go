@@ -64,6 +64,7 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 			reason := waits(r.Job.GetId())
 			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.shortfallRemedy(), p.stopFirstRemedy(r, startsAlone), reason.GetRemedy())
 			x.Details, x.ExpectedStartMs = reason.GetDetails(), reason.GetExpectedStartMs()
+			x.Blocker = &pb.Blocker{Kind: pb.BlockerKind_BLOCKER_KIND_PENDING_REPLICA, JobId: r.Job.GetId()}
 			return nil
 		}
 	}

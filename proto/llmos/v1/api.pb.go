@@ -74,6 +74,59 @@ func (ProblemKind) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_api_proto_rawDescGZIP(), []int{0}
 }
 
+// BlockerKind is the way in which other work blocks a job or a service.
+type BlockerKind int32
+
+const (
+	BlockerKind_BLOCKER_KIND_UNSPECIFIED     BlockerKind = 0
+	BlockerKind_BLOCKER_KIND_UNBOUNDED_JOBS  BlockerKind = 1 // Jobs that run indefinitely, such as services, use the needed resources.
+	BlockerKind_BLOCKER_KIND_CLAIM           BlockerKind = 2 // The free capacity is reserved for the job job_id.
+	BlockerKind_BLOCKER_KIND_PENDING_REPLICA BlockerKind = 3 // The service needs its replica job_id, which is pending.
+)
+
+// Enum value maps for BlockerKind.
+var (
+	BlockerKind_name = map[int32]string{
+		0: "BLOCKER_KIND_UNSPECIFIED",
+		1: "BLOCKER_KIND_UNBOUNDED_JOBS",
+		2: "BLOCKER_KIND_CLAIM",
+		3: "BLOCKER_KIND_PENDING_REPLICA",
+	}
+	BlockerKind_value = map[string]int32{
+		"BLOCKER_KIND_UNSPECIFIED":     0,
+		"BLOCKER_KIND_UNBOUNDED_JOBS":  1,
+		"BLOCKER_KIND_CLAIM":           2,
+		"BLOCKER_KIND_PENDING_REPLICA": 3,
+	}
+)
+
+func (x BlockerKind) Enum() *BlockerKind {
+	p := new(BlockerKind)
+	*p = x
+	return p
+}
+
+func (x BlockerKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BlockerKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_api_proto_enumTypes[1].Descriptor()
+}
+
+func (BlockerKind) Type() protoreflect.EnumType {
+	return &file_llmos_v1_api_proto_enumTypes[1]
+}
+
+func (x BlockerKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BlockerKind.Descriptor instead.
+func (BlockerKind) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
+}
+
 type SecuritySeverity int32
 
 const (
@@ -107,11 +160,11 @@ func (x SecuritySeverity) String() string {
 }
 
 func (SecuritySeverity) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_api_proto_enumTypes[1].Descriptor()
+	return file_llmos_v1_api_proto_enumTypes[2].Descriptor()
 }
 
 func (SecuritySeverity) Type() protoreflect.EnumType {
-	return &file_llmos_v1_api_proto_enumTypes[1]
+	return &file_llmos_v1_api_proto_enumTypes[2]
 }
 
 func (x SecuritySeverity) Number() protoreflect.EnumNumber {
@@ -120,7 +173,7 @@ func (x SecuritySeverity) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SecuritySeverity.Descriptor instead.
 func (SecuritySeverity) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
 }
 
 // CheckpointState indicates whether a job can resume from a checkpoint.
@@ -167,11 +220,11 @@ func (x CheckpointState) String() string {
 }
 
 func (CheckpointState) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_api_proto_enumTypes[2].Descriptor()
+	return file_llmos_v1_api_proto_enumTypes[3].Descriptor()
 }
 
 func (CheckpointState) Type() protoreflect.EnumType {
-	return &file_llmos_v1_api_proto_enumTypes[2]
+	return &file_llmos_v1_api_proto_enumTypes[3]
 }
 
 func (x CheckpointState) Number() protoreflect.EnumNumber {
@@ -180,7 +233,7 @@ func (x CheckpointState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CheckpointState.Descriptor instead.
 func (CheckpointState) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{3}
 }
 
 type IssueGatewayCertificateRequest struct {
@@ -2016,7 +2069,8 @@ type Explanation struct {
 	NetworkWarnings []string `protobuf:"bytes,2801,rep,name=network_warnings,json=networkWarnings,proto3" json:"network_warnings,omitempty"`
 	// Other potential problems with the job, one sentence each.
 	Warnings      []string      `protobuf:"bytes,3050,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Rounds        *RoundsReport `protobuf:"bytes,3550,opt,name=rounds,proto3" json:"rounds,omitempty"` // Set if the job trains across sites.
+	Rounds        *RoundsReport `protobuf:"bytes,3550,opt,name=rounds,proto3" json:"rounds,omitempty"`   // Set if the job trains across sites.
+	Blocker       *Blocker      `protobuf:"bytes,3800,opt,name=blocker,proto3" json:"blocker,omitempty"` // Set if the reason is one of those that BlockerKind lists.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2184,6 +2238,66 @@ func (x *Explanation) GetRounds() *RoundsReport {
 	return nil
 }
 
+func (x *Explanation) GetBlocker() *Blocker {
+	if x != nil {
+		return x.Blocker
+	}
+	return nil
+}
+
+// Blocker identifies the work that keeps a job or a service from proceeding.
+type Blocker struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          BlockerKind            `protobuf:"varint,1,opt,name=kind,proto3,enum=llmos.v1.BlockerKind" json:"kind,omitempty"`
+	JobId         string                 `protobuf:"bytes,2,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Empty for BLOCKER_KIND_UNBOUNDED_JOBS.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Blocker) Reset() {
+	*x = Blocker{}
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Blocker) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Blocker) ProtoMessage() {}
+
+func (x *Blocker) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Blocker.ProtoReflect.Descriptor instead.
+func (*Blocker) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *Blocker) GetKind() BlockerKind {
+	if x != nil {
+		return x.Kind
+	}
+	return BlockerKind_BLOCKER_KIND_UNSPECIFIED
+}
+
+func (x *Blocker) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
 // FailureGroup is a failed job, or the elements of an array that failed for the same cause.
 type FailureGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2200,7 +2314,7 @@ type FailureGroup struct {
 
 func (x *FailureGroup) Reset() {
 	*x = FailureGroup{}
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2326,7 @@ func (x *FailureGroup) String() string {
 func (*FailureGroup) ProtoMessage() {}
 
 func (x *FailureGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[23]
+	mi := &file_llmos_v1_api_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2339,7 @@ func (x *FailureGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureGroup.ProtoReflect.Descriptor instead.
 func (*FailureGroup) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FailureGroup) GetJobId() string {
@@ -2288,7 +2402,7 @@ type PlanJobRequest struct {
 
 func (x *PlanJobRequest) Reset() {
 	*x = PlanJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2300,7 +2414,7 @@ func (x *PlanJobRequest) String() string {
 func (*PlanJobRequest) ProtoMessage() {}
 
 func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[24]
+	mi := &file_llmos_v1_api_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2313,7 +2427,7 @@ func (x *PlanJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobRequest.ProtoReflect.Descriptor instead.
 func (*PlanJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlanJobRequest) GetSpec() *JobSpec {
@@ -2356,7 +2470,7 @@ type PlanJobResponse struct {
 
 func (x *PlanJobResponse) Reset() {
 	*x = PlanJobResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2482,7 @@ func (x *PlanJobResponse) String() string {
 func (*PlanJobResponse) ProtoMessage() {}
 
 func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[25]
+	mi := &file_llmos_v1_api_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2495,7 @@ func (x *PlanJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanJobResponse.ProtoReflect.Descriptor instead.
 func (*PlanJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PlanJobResponse) GetStartsNow() bool {
@@ -2454,7 +2568,7 @@ type PlannedTask struct {
 
 func (x *PlannedTask) Reset() {
 	*x = PlannedTask{}
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2580,7 @@ func (x *PlannedTask) String() string {
 func (*PlannedTask) ProtoMessage() {}
 
 func (x *PlannedTask) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[26]
+	mi := &file_llmos_v1_api_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +2593,7 @@ func (x *PlannedTask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedTask.ProtoReflect.Descriptor instead.
 func (*PlannedTask) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PlannedTask) GetNodeId() string {
@@ -2527,7 +2641,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2539,7 +2653,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[27]
+	mi := &file_llmos_v1_api_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2552,7 +2666,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListQueuesRequest) GetStale() bool {
@@ -2571,7 +2685,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2583,7 +2697,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[28]
+	mi := &file_llmos_v1_api_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2596,7 +2710,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListQueuesResponse) GetQueues() []*QueueView {
@@ -2634,7 +2748,7 @@ type QueueView struct {
 
 func (x *QueueView) Reset() {
 	*x = QueueView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2646,7 +2760,7 @@ func (x *QueueView) String() string {
 func (*QueueView) ProtoMessage() {}
 
 func (x *QueueView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[29]
+	mi := &file_llmos_v1_api_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2659,7 +2773,7 @@ func (x *QueueView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueView.ProtoReflect.Descriptor instead.
 func (*QueueView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QueueView) GetQueue() *Queue {
@@ -2742,7 +2856,7 @@ type SetQueuesRequest struct {
 
 func (x *SetQueuesRequest) Reset() {
 	*x = SetQueuesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2868,7 @@ func (x *SetQueuesRequest) String() string {
 func (*SetQueuesRequest) ProtoMessage() {}
 
 func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[30]
+	mi := &file_llmos_v1_api_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2881,7 @@ func (x *SetQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetQueuesRequest) GetQueues() []*Queue {
@@ -2795,7 +2909,7 @@ type SetQueuesResponse struct {
 
 func (x *SetQueuesResponse) Reset() {
 	*x = SetQueuesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +2921,7 @@ func (x *SetQueuesResponse) String() string {
 func (*SetQueuesResponse) ProtoMessage() {}
 
 func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[31]
+	mi := &file_llmos_v1_api_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +2934,7 @@ func (x *SetQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuesResponse.ProtoReflect.Descriptor instead.
 func (*SetQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SetQueuesResponse) GetIndex() uint64 {
@@ -2847,7 +2961,7 @@ type ListUsageRequest struct {
 
 func (x *ListUsageRequest) Reset() {
 	*x = ListUsageRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2973,7 @@ func (x *ListUsageRequest) String() string {
 func (*ListUsageRequest) ProtoMessage() {}
 
 func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[32]
+	mi := &file_llmos_v1_api_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2986,7 @@ func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
 func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListUsageRequest) GetFromDay() int64 {
@@ -2898,7 +3012,7 @@ type ListUsageResponse struct {
 
 func (x *ListUsageResponse) Reset() {
 	*x = ListUsageResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2910,7 +3024,7 @@ func (x *ListUsageResponse) String() string {
 func (*ListUsageResponse) ProtoMessage() {}
 
 func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[33]
+	mi := &file_llmos_v1_api_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2923,7 +3037,7 @@ func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
 func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListUsageResponse) GetDays() []*UsageDay {
@@ -2942,7 +3056,7 @@ type PlanReservationRequest struct {
 
 func (x *PlanReservationRequest) Reset() {
 	*x = PlanReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2954,7 +3068,7 @@ func (x *PlanReservationRequest) String() string {
 func (*PlanReservationRequest) ProtoMessage() {}
 
 func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[34]
+	mi := &file_llmos_v1_api_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2967,7 +3081,7 @@ func (x *PlanReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationRequest.ProtoReflect.Descriptor instead.
 func (*PlanReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PlanReservationRequest) GetReservation() *Reservation {
@@ -2991,7 +3105,7 @@ type PlanReservationResponse struct {
 
 func (x *PlanReservationResponse) Reset() {
 	*x = PlanReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3003,7 +3117,7 @@ func (x *PlanReservationResponse) String() string {
 func (*PlanReservationResponse) ProtoMessage() {}
 
 func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[35]
+	mi := &file_llmos_v1_api_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3016,7 +3130,7 @@ func (x *PlanReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReservationResponse.ProtoReflect.Descriptor instead.
 func (*PlanReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlanReservationResponse) GetStoppedJobIds() []string {
@@ -3049,7 +3163,7 @@ type CreateReservationRequest struct {
 
 func (x *CreateReservationRequest) Reset() {
 	*x = CreateReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3175,7 @@ func (x *CreateReservationRequest) String() string {
 func (*CreateReservationRequest) ProtoMessage() {}
 
 func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[36]
+	mi := &file_llmos_v1_api_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3188,7 @@ func (x *CreateReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationRequest.ProtoReflect.Descriptor instead.
 func (*CreateReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateReservationRequest) GetReservation() *Reservation {
@@ -3093,7 +3207,7 @@ type CreateReservationResponse struct {
 
 func (x *CreateReservationResponse) Reset() {
 	*x = CreateReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3219,7 @@ func (x *CreateReservationResponse) String() string {
 func (*CreateReservationResponse) ProtoMessage() {}
 
 func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[37]
+	mi := &file_llmos_v1_api_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3232,7 @@ func (x *CreateReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReservationResponse.ProtoReflect.Descriptor instead.
 func (*CreateReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreateReservationResponse) GetIndex() uint64 {
@@ -3137,7 +3251,7 @@ type RemoveReservationRequest struct {
 
 func (x *RemoveReservationRequest) Reset() {
 	*x = RemoveReservationRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3263,7 @@ func (x *RemoveReservationRequest) String() string {
 func (*RemoveReservationRequest) ProtoMessage() {}
 
 func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[38]
+	mi := &file_llmos_v1_api_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3276,7 @@ func (x *RemoveReservationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationRequest.ProtoReflect.Descriptor instead.
 func (*RemoveReservationRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RemoveReservationRequest) GetName() string {
@@ -3181,7 +3295,7 @@ type RemoveReservationResponse struct {
 
 func (x *RemoveReservationResponse) Reset() {
 	*x = RemoveReservationResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3193,7 +3307,7 @@ func (x *RemoveReservationResponse) String() string {
 func (*RemoveReservationResponse) ProtoMessage() {}
 
 func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[39]
+	mi := &file_llmos_v1_api_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3206,7 +3320,7 @@ func (x *RemoveReservationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveReservationResponse.ProtoReflect.Descriptor instead.
 func (*RemoveReservationResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RemoveReservationResponse) GetIndex() uint64 {
@@ -3224,7 +3338,7 @@ type ListReservationsRequest struct {
 
 func (x *ListReservationsRequest) Reset() {
 	*x = ListReservationsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3350,7 @@ func (x *ListReservationsRequest) String() string {
 func (*ListReservationsRequest) ProtoMessage() {}
 
 func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[40]
+	mi := &file_llmos_v1_api_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3363,7 @@ func (x *ListReservationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsRequest.ProtoReflect.Descriptor instead.
 func (*ListReservationsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
 }
 
 type ListReservationsResponse struct {
@@ -3261,7 +3375,7 @@ type ListReservationsResponse struct {
 
 func (x *ListReservationsResponse) Reset() {
 	*x = ListReservationsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3273,7 +3387,7 @@ func (x *ListReservationsResponse) String() string {
 func (*ListReservationsResponse) ProtoMessage() {}
 
 func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[41]
+	mi := &file_llmos_v1_api_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3286,7 +3400,7 @@ func (x *ListReservationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReservationsResponse.ProtoReflect.Descriptor instead.
 func (*ListReservationsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListReservationsResponse) GetReservations() []*Reservation {
@@ -3313,7 +3427,7 @@ type EffectiveQueueRules struct {
 
 func (x *EffectiveQueueRules) Reset() {
 	*x = EffectiveQueueRules{}
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +3439,7 @@ func (x *EffectiveQueueRules) String() string {
 func (*EffectiveQueueRules) ProtoMessage() {}
 
 func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[42]
+	mi := &file_llmos_v1_api_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +3452,7 @@ func (x *EffectiveQueueRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectiveQueueRules.ProtoReflect.Descriptor instead.
 func (*EffectiveQueueRules) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EffectiveQueueRules) GetPriorityMax() int32 {
@@ -3394,7 +3508,7 @@ type ServerSecurity struct {
 
 func (x *ServerSecurity) Reset() {
 	*x = ServerSecurity{}
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3406,7 +3520,7 @@ func (x *ServerSecurity) String() string {
 func (*ServerSecurity) ProtoMessage() {}
 
 func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[43]
+	mi := &file_llmos_v1_api_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3419,7 +3533,7 @@ func (x *ServerSecurity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerSecurity.ProtoReflect.Descriptor instead.
 func (*ServerSecurity) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ServerSecurity) GetHost() string {
@@ -3493,7 +3607,7 @@ type CheckSecurityRequest struct {
 
 func (x *CheckSecurityRequest) Reset() {
 	*x = CheckSecurityRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3619,7 @@ func (x *CheckSecurityRequest) String() string {
 func (*CheckSecurityRequest) ProtoMessage() {}
 
 func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[44]
+	mi := &file_llmos_v1_api_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3632,7 @@ func (x *CheckSecurityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSecurityRequest.ProtoReflect.Descriptor instead.
 func (*CheckSecurityRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
 }
 
 // SecurityReport is the result of CheckSecurity.
@@ -3533,7 +3647,7 @@ type SecurityReport struct {
 
 func (x *SecurityReport) Reset() {
 	*x = SecurityReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3545,7 +3659,7 @@ func (x *SecurityReport) String() string {
 func (*SecurityReport) ProtoMessage() {}
 
 func (x *SecurityReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[45]
+	mi := &file_llmos_v1_api_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3558,7 +3672,7 @@ func (x *SecurityReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityReport.ProtoReflect.Descriptor instead.
 func (*SecurityReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SecurityReport) GetFindings() []*SecurityFinding {
@@ -3601,7 +3715,7 @@ type SecurityFinding struct {
 
 func (x *SecurityFinding) Reset() {
 	*x = SecurityFinding{}
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3613,7 +3727,7 @@ func (x *SecurityFinding) String() string {
 func (*SecurityFinding) ProtoMessage() {}
 
 func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[46]
+	mi := &file_llmos_v1_api_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3626,7 +3740,7 @@ func (x *SecurityFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityFinding.ProtoReflect.Descriptor instead.
 func (*SecurityFinding) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SecurityFinding) GetId() string {
@@ -3693,7 +3807,7 @@ type GetSchedulerConfigRequest struct {
 
 func (x *GetSchedulerConfigRequest) Reset() {
 	*x = GetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +3819,7 @@ func (x *GetSchedulerConfigRequest) String() string {
 func (*GetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[47]
+	mi := &file_llmos_v1_api_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +3832,7 @@ func (x *GetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
 }
 
 type SetSchedulerConfigRequest struct {
@@ -3730,7 +3844,7 @@ type SetSchedulerConfigRequest struct {
 
 func (x *SetSchedulerConfigRequest) Reset() {
 	*x = SetSchedulerConfigRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3742,7 +3856,7 @@ func (x *SetSchedulerConfigRequest) String() string {
 func (*SetSchedulerConfigRequest) ProtoMessage() {}
 
 func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[48]
+	mi := &file_llmos_v1_api_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3755,7 +3869,7 @@ func (x *SetSchedulerConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigRequest.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetSchedulerConfigRequest) GetConfig() *SchedulerConfig {
@@ -3775,7 +3889,7 @@ type SetSchedulerConfigResponse struct {
 
 func (x *SetSchedulerConfigResponse) Reset() {
 	*x = SetSchedulerConfigResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3901,7 @@ func (x *SetSchedulerConfigResponse) String() string {
 func (*SetSchedulerConfigResponse) ProtoMessage() {}
 
 func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[49]
+	mi := &file_llmos_v1_api_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +3914,7 @@ func (x *SetSchedulerConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSchedulerConfigResponse.ProtoReflect.Descriptor instead.
 func (*SetSchedulerConfigResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetSchedulerConfigResponse) GetIndex() uint64 {
@@ -3839,7 +3953,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +3965,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[50]
+	mi := &file_llmos_v1_api_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +3978,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DrainNodeRequest) GetNodeId() string {
@@ -3924,7 +4038,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4050,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[51]
+	mi := &file_llmos_v1_api_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4063,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DrainNodeResponse) GetIndex() uint64 {
@@ -3999,7 +4113,7 @@ type ListCheckpointsRequest struct {
 
 func (x *ListCheckpointsRequest) Reset() {
 	*x = ListCheckpointsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4125,7 @@ func (x *ListCheckpointsRequest) String() string {
 func (*ListCheckpointsRequest) ProtoMessage() {}
 
 func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[52]
+	mi := &file_llmos_v1_api_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4138,7 @@ func (x *ListCheckpointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListCheckpointsRequest) GetJobId() string {
@@ -4067,7 +4181,7 @@ type ListCheckpointsResponse struct {
 
 func (x *ListCheckpointsResponse) Reset() {
 	*x = ListCheckpointsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4193,7 @@ func (x *ListCheckpointsResponse) String() string {
 func (*ListCheckpointsResponse) ProtoMessage() {}
 
 func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[53]
+	mi := &file_llmos_v1_api_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4206,7 @@ func (x *ListCheckpointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckpointsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckpointsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListCheckpointsResponse) GetJobId() string {
@@ -4175,7 +4289,7 @@ type CheckpointProtection struct {
 
 func (x *CheckpointProtection) Reset() {
 	*x = CheckpointProtection{}
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4187,7 +4301,7 @@ func (x *CheckpointProtection) String() string {
 func (*CheckpointProtection) ProtoMessage() {}
 
 func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[54]
+	mi := &file_llmos_v1_api_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4200,7 +4314,7 @@ func (x *CheckpointProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointProtection.ProtoReflect.Descriptor instead.
 func (*CheckpointProtection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckpointProtection) GetNodeLoss() *ProtectedCheckpoint {
@@ -4240,7 +4354,7 @@ type ProtectedCheckpoint struct {
 
 func (x *ProtectedCheckpoint) Reset() {
 	*x = ProtectedCheckpoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4252,7 +4366,7 @@ func (x *ProtectedCheckpoint) String() string {
 func (*ProtectedCheckpoint) ProtoMessage() {}
 
 func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[55]
+	mi := &file_llmos_v1_api_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4265,7 +4379,7 @@ func (x *ProtectedCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProtectedCheckpoint.ProtoReflect.Descriptor instead.
 func (*ProtectedCheckpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ProtectedCheckpoint) GetStep() int64 {
@@ -4328,7 +4442,7 @@ type CheckpointView struct {
 
 func (x *CheckpointView) Reset() {
 	*x = CheckpointView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4454,7 @@ func (x *CheckpointView) String() string {
 func (*CheckpointView) ProtoMessage() {}
 
 func (x *CheckpointView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[56]
+	mi := &file_llmos_v1_api_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4467,7 @@ func (x *CheckpointView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointView.ProtoReflect.Descriptor instead.
 func (*CheckpointView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CheckpointView) GetEpoch() uint64 {
@@ -4450,7 +4564,7 @@ type GetForecastRequest struct {
 
 func (x *GetForecastRequest) Reset() {
 	*x = GetForecastRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4462,7 +4576,7 @@ func (x *GetForecastRequest) String() string {
 func (*GetForecastRequest) ProtoMessage() {}
 
 func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[57]
+	mi := &file_llmos_v1_api_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4475,7 +4589,7 @@ func (x *GetForecastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForecastRequest.ProtoReflect.Descriptor instead.
 func (*GetForecastRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetForecastRequest) GetJobId() string {
@@ -4503,7 +4617,7 @@ type Forecast struct {
 
 func (x *Forecast) Reset() {
 	*x = Forecast{}
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4515,7 +4629,7 @@ func (x *Forecast) String() string {
 func (*Forecast) ProtoMessage() {}
 
 func (x *Forecast) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[58]
+	mi := &file_llmos_v1_api_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4528,7 +4642,7 @@ func (x *Forecast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forecast.ProtoReflect.Descriptor instead.
 func (*Forecast) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Forecast) GetJobId() string {
@@ -4573,7 +4687,7 @@ type ForecastSeries struct {
 
 func (x *ForecastSeries) Reset() {
 	*x = ForecastSeries{}
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4585,7 +4699,7 @@ func (x *ForecastSeries) String() string {
 func (*ForecastSeries) ProtoMessage() {}
 
 func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[59]
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4598,7 +4712,7 @@ func (x *ForecastSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastSeries.ProtoReflect.Descriptor instead.
 func (*ForecastSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ForecastSeries) GetResource() string {
@@ -4678,7 +4792,7 @@ type ForecastPoint struct {
 
 func (x *ForecastPoint) Reset() {
 	*x = ForecastPoint{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4690,7 +4804,7 @@ func (x *ForecastPoint) String() string {
 func (*ForecastPoint) ProtoMessage() {}
 
 func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4703,7 +4817,7 @@ func (x *ForecastPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForecastPoint.ProtoReflect.Descriptor instead.
 func (*ForecastPoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ForecastPoint) GetTimeMs() int64 {
@@ -4745,7 +4859,7 @@ type WatchChangesRequest struct {
 
 func (x *WatchChangesRequest) Reset() {
 	*x = WatchChangesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4757,7 +4871,7 @@ func (x *WatchChangesRequest) String() string {
 func (*WatchChangesRequest) ProtoMessage() {}
 
 func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4770,7 +4884,7 @@ func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
 func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WatchChangesRequest) GetAfterIndex() uint64 {
@@ -4800,7 +4914,7 @@ type Changes struct {
 
 func (x *Changes) Reset() {
 	*x = Changes{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +4926,7 @@ func (x *Changes) String() string {
 func (*Changes) ProtoMessage() {}
 
 func (x *Changes) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +4939,7 @@ func (x *Changes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changes.ProtoReflect.Descriptor instead.
 func (*Changes) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Changes) GetIndex() uint64 {
@@ -4877,7 +4991,7 @@ type UpdateJobsRequest struct {
 
 func (x *UpdateJobsRequest) Reset() {
 	*x = UpdateJobsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4889,7 +5003,7 @@ func (x *UpdateJobsRequest) String() string {
 func (*UpdateJobsRequest) ProtoMessage() {}
 
 func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4902,7 +5016,7 @@ func (x *UpdateJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateJobsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UpdateJobsRequest) GetJobIds() []string {
@@ -4937,7 +5051,7 @@ type UpdateJobsResponse struct {
 
 func (x *UpdateJobsResponse) Reset() {
 	*x = UpdateJobsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5063,7 @@ func (x *UpdateJobsResponse) String() string {
 func (*UpdateJobsResponse) ProtoMessage() {}
 
 func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5076,7 @@ func (x *UpdateJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateJobsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateJobsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *UpdateJobsResponse) GetJobs() []*JobView {
@@ -4998,7 +5112,7 @@ type GetSeriesRequest struct {
 
 func (x *GetSeriesRequest) Reset() {
 	*x = GetSeriesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5010,7 +5124,7 @@ func (x *GetSeriesRequest) String() string {
 func (*GetSeriesRequest) ProtoMessage() {}
 
 func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5023,7 +5137,7 @@ func (x *GetSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *GetSeriesRequest) GetJobId() string {
@@ -5077,7 +5191,7 @@ type GetSeriesResponse struct {
 
 func (x *GetSeriesResponse) Reset() {
 	*x = GetSeriesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5089,7 +5203,7 @@ func (x *GetSeriesResponse) String() string {
 func (*GetSeriesResponse) ProtoMessage() {}
 
 func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5102,7 +5216,7 @@ func (x *GetSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetSeriesResponse) GetFromMs() int64 {
@@ -5145,7 +5259,7 @@ type Series struct {
 
 func (x *Series) Reset() {
 	*x = Series{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5157,7 +5271,7 @@ func (x *Series) String() string {
 func (*Series) ProtoMessage() {}
 
 func (x *Series) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5170,7 +5284,7 @@ func (x *Series) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Series.ProtoReflect.Descriptor instead.
 func (*Series) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Series) GetName() string {
@@ -5252,7 +5366,7 @@ type ListRunsRequest struct {
 
 func (x *ListRunsRequest) Reset() {
 	*x = ListRunsRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5264,7 +5378,7 @@ func (x *ListRunsRequest) String() string {
 func (*ListRunsRequest) ProtoMessage() {}
 
 func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5277,7 +5391,7 @@ func (x *ListRunsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsRequest.ProtoReflect.Descriptor instead.
 func (*ListRunsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListRunsRequest) GetJobIds() []string {
@@ -5319,7 +5433,7 @@ type ListRunsResponse struct {
 
 func (x *ListRunsResponse) Reset() {
 	*x = ListRunsResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5331,7 +5445,7 @@ func (x *ListRunsResponse) String() string {
 func (*ListRunsResponse) ProtoMessage() {}
 
 func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5344,7 +5458,7 @@ func (x *ListRunsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRunsResponse.ProtoReflect.Descriptor instead.
 func (*ListRunsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListRunsResponse) GetRuns() []*Run {
@@ -5407,7 +5521,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5419,7 +5533,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[70]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5432,7 +5546,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Run) GetJobId() string {
@@ -5507,7 +5621,7 @@ type GetReportRequest struct {
 
 func (x *GetReportRequest) Reset() {
 	*x = GetReportRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5519,7 +5633,7 @@ func (x *GetReportRequest) String() string {
 func (*GetReportRequest) ProtoMessage() {}
 
 func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[71]
+	mi := &file_llmos_v1_api_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5532,7 +5646,7 @@ func (x *GetReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReportRequest.ProtoReflect.Descriptor instead.
 func (*GetReportRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *GetReportRequest) GetJobId() string {
@@ -5571,7 +5685,7 @@ type JobReport struct {
 
 func (x *JobReport) Reset() {
 	*x = JobReport{}
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5583,7 +5697,7 @@ func (x *JobReport) String() string {
 func (*JobReport) ProtoMessage() {}
 
 func (x *JobReport) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[72]
+	mi := &file_llmos_v1_api_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5596,7 +5710,7 @@ func (x *JobReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobReport.ProtoReflect.Descriptor instead.
 func (*JobReport) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *JobReport) GetJobId() string {
@@ -5693,7 +5807,7 @@ type TimePart struct {
 
 func (x *TimePart) Reset() {
 	*x = TimePart{}
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5705,7 +5819,7 @@ func (x *TimePart) String() string {
 func (*TimePart) ProtoMessage() {}
 
 func (x *TimePart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[73]
+	mi := &file_llmos_v1_api_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5718,7 +5832,7 @@ func (x *TimePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimePart.ProtoReflect.Descriptor instead.
 func (*TimePart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *TimePart) GetName() string {
@@ -5760,7 +5874,7 @@ type TimeLoss struct {
 
 func (x *TimeLoss) Reset() {
 	*x = TimeLoss{}
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5772,7 +5886,7 @@ func (x *TimeLoss) String() string {
 func (*TimeLoss) ProtoMessage() {}
 
 func (x *TimeLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[74]
+	mi := &file_llmos_v1_api_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5785,7 +5899,7 @@ func (x *TimeLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeLoss.ProtoReflect.Descriptor instead.
 func (*TimeLoss) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *TimeLoss) GetEpoch() uint64 {
@@ -5833,7 +5947,7 @@ type WatchJobRequest struct {
 
 func (x *WatchJobRequest) Reset() {
 	*x = WatchJobRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5845,7 +5959,7 @@ func (x *WatchJobRequest) String() string {
 func (*WatchJobRequest) ProtoMessage() {}
 
 func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[75]
+	mi := &file_llmos_v1_api_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5858,7 +5972,7 @@ func (x *WatchJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchJobRequest.ProtoReflect.Descriptor instead.
 func (*WatchJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{75}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WatchJobRequest) GetJobId() string {
@@ -5895,7 +6009,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5907,7 +6021,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[76]
+	mi := &file_llmos_v1_api_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5920,7 +6034,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{76}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListNodesRequest) GetStale() bool {
@@ -5987,7 +6101,7 @@ type SlurmNodeFilter struct {
 
 func (x *SlurmNodeFilter) Reset() {
 	*x = SlurmNodeFilter{}
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5999,7 +6113,7 @@ func (x *SlurmNodeFilter) String() string {
 func (*SlurmNodeFilter) ProtoMessage() {}
 
 func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[77]
+	mi := &file_llmos_v1_api_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6012,7 +6126,7 @@ func (x *SlurmNodeFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlurmNodeFilter.ProtoReflect.Descriptor instead.
 func (*SlurmNodeFilter) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{77}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SlurmNodeFilter) GetNodes() []string {
@@ -6093,7 +6207,7 @@ type NodeView struct {
 
 func (x *NodeView) Reset() {
 	*x = NodeView{}
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6105,7 +6219,7 @@ func (x *NodeView) String() string {
 func (*NodeView) ProtoMessage() {}
 
 func (x *NodeView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[78]
+	mi := &file_llmos_v1_api_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6118,7 +6232,7 @@ func (x *NodeView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeView.ProtoReflect.Descriptor instead.
 func (*NodeView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{78}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *NodeView) GetNode() *Node {
@@ -6228,7 +6342,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6240,7 +6354,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[79]
+	mi := &file_llmos_v1_api_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6253,7 +6367,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{79}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListNodesResponse) GetNodes() []*NodeView {
@@ -6306,7 +6420,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6318,7 +6432,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[80]
+	mi := &file_llmos_v1_api_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6331,7 +6445,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{80}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *RemoveNodeRequest) GetNodeId() string {
@@ -6367,7 +6481,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6379,7 +6493,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[81]
+	mi := &file_llmos_v1_api_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6392,7 +6506,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{81}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
@@ -6426,7 +6540,7 @@ type ContentHealth struct {
 
 func (x *ContentHealth) Reset() {
 	*x = ContentHealth{}
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6438,7 +6552,7 @@ func (x *ContentHealth) String() string {
 func (*ContentHealth) ProtoMessage() {}
 
 func (x *ContentHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[82]
+	mi := &file_llmos_v1_api_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6451,7 +6565,7 @@ func (x *ContentHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
 func (*ContentHealth) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{82}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ContentHealth) GetLost() *ContentSummary {
@@ -6492,7 +6606,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6504,7 +6618,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[83]
+	mi := &file_llmos_v1_api_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6517,7 +6631,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{83}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -6568,7 +6682,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6580,7 +6694,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[84]
+	mi := &file_llmos_v1_api_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6593,7 +6707,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{84}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -6796,7 +6910,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6808,7 +6922,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[85]
+	mi := &file_llmos_v1_api_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6821,7 +6935,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{85}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -7171,7 +7285,7 @@ type UnfitNode struct {
 
 func (x *UnfitNode) Reset() {
 	*x = UnfitNode{}
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7297,7 @@ func (x *UnfitNode) String() string {
 func (*UnfitNode) ProtoMessage() {}
 
 func (x *UnfitNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[86]
+	mi := &file_llmos_v1_api_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7310,7 @@ func (x *UnfitNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnfitNode.ProtoReflect.Descriptor instead.
 func (*UnfitNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{86}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *UnfitNode) GetName() string {
@@ -7240,7 +7354,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7252,7 +7366,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[87]
+	mi := &file_llmos_v1_api_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7265,7 +7379,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{87}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -7325,7 +7439,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7337,7 +7451,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[88]
+	mi := &file_llmos_v1_api_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7350,7 +7464,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{88}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -7372,7 +7486,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7384,7 +7498,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[89]
+	mi := &file_llmos_v1_api_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7397,7 +7511,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{89}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -7443,7 +7557,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[90]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7455,7 +7569,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[90]
+	mi := &file_llmos_v1_api_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7468,7 +7582,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{90}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -7502,7 +7616,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[91]
+	mi := &file_llmos_v1_api_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7514,7 +7628,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[91]
+	mi := &file_llmos_v1_api_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7527,7 +7641,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{91}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -7572,7 +7686,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[92]
+	mi := &file_llmos_v1_api_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7584,7 +7698,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[92]
+	mi := &file_llmos_v1_api_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7597,7 +7711,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{92}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -7677,7 +7791,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[93]
+	mi := &file_llmos_v1_api_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7689,7 +7803,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[93]
+	mi := &file_llmos_v1_api_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7702,7 +7816,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{93}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -7893,7 +8007,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x15.llmos.v1.JobDeletionR\x04jobs\"F\n" +
 	"\x11ExplainJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\x87\x06\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xb5\x06\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -7914,7 +8028,11 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\anetwork\x18\xf0\x15 \x03(\tR\anetwork\x12*\n" +
 	"\x10network_warnings\x18\xf1\x15 \x03(\tR\x0fnetworkWarnings\x12\x1b\n" +
 	"\bwarnings\x18\xea\x17 \x03(\tR\bwarnings\x12/\n" +
-	"\x06rounds\x18\xde\x1b \x01(\v2\x16.llmos.v1.RoundsReportR\x06rounds\"\xb2\x01\n" +
+	"\x06rounds\x18\xde\x1b \x01(\v2\x16.llmos.v1.RoundsReportR\x06rounds\x12,\n" +
+	"\ablocker\x18\xd8\x1d \x01(\v2\x11.llmos.v1.BlockerR\ablocker\"K\n" +
+	"\aBlocker\x12)\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.BlockerKindR\x04kind\x12\x15\n" +
+	"\x06job_id\x18\x02 \x01(\tR\x05jobId\"\xb2\x01\n" +
 	"\fFailureGroup\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x18\n" +
@@ -8388,7 +8506,12 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\vProblemKind\x12\x1c\n" +
 	"\x18PROBLEM_KIND_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15PROBLEM_KIND_DIVERGED\x10\x01\x12\x18\n" +
-	"\x14PROBLEM_KIND_STALLED\x10\x02*l\n" +
+	"\x14PROBLEM_KIND_STALLED\x10\x02*\x86\x01\n" +
+	"\vBlockerKind\x12\x1c\n" +
+	"\x18BLOCKER_KIND_UNSPECIFIED\x10\x00\x12\x1f\n" +
+	"\x1bBLOCKER_KIND_UNBOUNDED_JOBS\x10\x01\x12\x16\n" +
+	"\x12BLOCKER_KIND_CLAIM\x10\x02\x12 \n" +
+	"\x1cBLOCKER_KIND_PENDING_REPLICA\x10\x03*l\n" +
 	"\x10SecuritySeverity\x12!\n" +
 	"\x1dSECURITY_SEVERITY_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16SECURITY_SEVERITY_NOTE\x10\x01\x12\x19\n" +
@@ -8506,471 +8629,475 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_api_proto_rawDescData
 }
 
-var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
+var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(ProblemKind)(0),                       // 0: llmos.v1.ProblemKind
-	(SecuritySeverity)(0),                  // 1: llmos.v1.SecuritySeverity
-	(CheckpointState)(0),                   // 2: llmos.v1.CheckpointState
-	(*IssueGatewayCertificateRequest)(nil), // 3: llmos.v1.IssueGatewayCertificateRequest
-	(*SubmitJobRequest)(nil),               // 4: llmos.v1.SubmitJobRequest
-	(*RollbackServiceRequest)(nil),         // 5: llmos.v1.RollbackServiceRequest
-	(*SubmitJobResponse)(nil),              // 6: llmos.v1.SubmitJobResponse
-	(*SubmitJobsRequest)(nil),              // 7: llmos.v1.SubmitJobsRequest
-	(*SubmitJobsResponse)(nil),             // 8: llmos.v1.SubmitJobsResponse
-	(*SubmittedJob)(nil),                   // 9: llmos.v1.SubmittedJob
-	(*GetJobRequest)(nil),                  // 10: llmos.v1.GetJobRequest
-	(*JobView)(nil),                        // 11: llmos.v1.JobView
-	(*Problem)(nil),                        // 12: llmos.v1.Problem
-	(*ReplicaView)(nil),                    // 13: llmos.v1.ReplicaView
-	(*Stall)(nil),                          // 14: llmos.v1.Stall
-	(*ListJobsRequest)(nil),                // 15: llmos.v1.ListJobsRequest
-	(*SlurmJobFilter)(nil),                 // 16: llmos.v1.SlurmJobFilter
-	(*ListJobsResponse)(nil),               // 17: llmos.v1.ListJobsResponse
-	(*StopJobRequest)(nil),                 // 18: llmos.v1.StopJobRequest
-	(*StopJobResponse)(nil),                // 19: llmos.v1.StopJobResponse
-	(*StopJobsRequest)(nil),                // 20: llmos.v1.StopJobsRequest
-	(*StopJobsResponse)(nil),               // 21: llmos.v1.StopJobsResponse
-	(*DeleteJobsRequest)(nil),              // 22: llmos.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),             // 23: llmos.v1.DeleteJobsResponse
-	(*ExplainJobRequest)(nil),              // 24: llmos.v1.ExplainJobRequest
-	(*Explanation)(nil),                    // 25: llmos.v1.Explanation
-	(*FailureGroup)(nil),                   // 26: llmos.v1.FailureGroup
-	(*PlanJobRequest)(nil),                 // 27: llmos.v1.PlanJobRequest
-	(*PlanJobResponse)(nil),                // 28: llmos.v1.PlanJobResponse
-	(*PlannedTask)(nil),                    // 29: llmos.v1.PlannedTask
-	(*ListQueuesRequest)(nil),              // 30: llmos.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),             // 31: llmos.v1.ListQueuesResponse
-	(*QueueView)(nil),                      // 32: llmos.v1.QueueView
-	(*SetQueuesRequest)(nil),               // 33: llmos.v1.SetQueuesRequest
-	(*SetQueuesResponse)(nil),              // 34: llmos.v1.SetQueuesResponse
-	(*ListUsageRequest)(nil),               // 35: llmos.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),              // 36: llmos.v1.ListUsageResponse
-	(*PlanReservationRequest)(nil),         // 37: llmos.v1.PlanReservationRequest
-	(*PlanReservationResponse)(nil),        // 38: llmos.v1.PlanReservationResponse
-	(*CreateReservationRequest)(nil),       // 39: llmos.v1.CreateReservationRequest
-	(*CreateReservationResponse)(nil),      // 40: llmos.v1.CreateReservationResponse
-	(*RemoveReservationRequest)(nil),       // 41: llmos.v1.RemoveReservationRequest
-	(*RemoveReservationResponse)(nil),      // 42: llmos.v1.RemoveReservationResponse
-	(*ListReservationsRequest)(nil),        // 43: llmos.v1.ListReservationsRequest
-	(*ListReservationsResponse)(nil),       // 44: llmos.v1.ListReservationsResponse
-	(*EffectiveQueueRules)(nil),            // 45: llmos.v1.EffectiveQueueRules
-	(*ServerSecurity)(nil),                 // 46: llmos.v1.ServerSecurity
-	(*CheckSecurityRequest)(nil),           // 47: llmos.v1.CheckSecurityRequest
-	(*SecurityReport)(nil),                 // 48: llmos.v1.SecurityReport
-	(*SecurityFinding)(nil),                // 49: llmos.v1.SecurityFinding
-	(*GetSchedulerConfigRequest)(nil),      // 50: llmos.v1.GetSchedulerConfigRequest
-	(*SetSchedulerConfigRequest)(nil),      // 51: llmos.v1.SetSchedulerConfigRequest
-	(*SetSchedulerConfigResponse)(nil),     // 52: llmos.v1.SetSchedulerConfigResponse
-	(*DrainNodeRequest)(nil),               // 53: llmos.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),              // 54: llmos.v1.DrainNodeResponse
-	(*ListCheckpointsRequest)(nil),         // 55: llmos.v1.ListCheckpointsRequest
-	(*ListCheckpointsResponse)(nil),        // 56: llmos.v1.ListCheckpointsResponse
-	(*CheckpointProtection)(nil),           // 57: llmos.v1.CheckpointProtection
-	(*ProtectedCheckpoint)(nil),            // 58: llmos.v1.ProtectedCheckpoint
-	(*CheckpointView)(nil),                 // 59: llmos.v1.CheckpointView
-	(*GetForecastRequest)(nil),             // 60: llmos.v1.GetForecastRequest
-	(*Forecast)(nil),                       // 61: llmos.v1.Forecast
-	(*ForecastSeries)(nil),                 // 62: llmos.v1.ForecastSeries
-	(*ForecastPoint)(nil),                  // 63: llmos.v1.ForecastPoint
-	(*WatchChangesRequest)(nil),            // 64: llmos.v1.WatchChangesRequest
-	(*Changes)(nil),                        // 65: llmos.v1.Changes
-	(*UpdateJobsRequest)(nil),              // 66: llmos.v1.UpdateJobsRequest
-	(*UpdateJobsResponse)(nil),             // 67: llmos.v1.UpdateJobsResponse
-	(*GetSeriesRequest)(nil),               // 68: llmos.v1.GetSeriesRequest
-	(*GetSeriesResponse)(nil),              // 69: llmos.v1.GetSeriesResponse
-	(*Series)(nil),                         // 70: llmos.v1.Series
-	(*ListRunsRequest)(nil),                // 71: llmos.v1.ListRunsRequest
-	(*ListRunsResponse)(nil),               // 72: llmos.v1.ListRunsResponse
-	(*Run)(nil),                            // 73: llmos.v1.Run
-	(*GetReportRequest)(nil),               // 74: llmos.v1.GetReportRequest
-	(*JobReport)(nil),                      // 75: llmos.v1.JobReport
-	(*TimePart)(nil),                       // 76: llmos.v1.TimePart
-	(*TimeLoss)(nil),                       // 77: llmos.v1.TimeLoss
-	(*WatchJobRequest)(nil),                // 78: llmos.v1.WatchJobRequest
-	(*ListNodesRequest)(nil),               // 79: llmos.v1.ListNodesRequest
-	(*SlurmNodeFilter)(nil),                // 80: llmos.v1.SlurmNodeFilter
-	(*NodeView)(nil),                       // 81: llmos.v1.NodeView
-	(*ListNodesResponse)(nil),              // 82: llmos.v1.ListNodesResponse
-	(*RemoveNodeRequest)(nil),              // 83: llmos.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),             // 84: llmos.v1.RemoveNodeResponse
-	(*ContentHealth)(nil),                  // 85: llmos.v1.ContentHealth
-	(*GetStatusRequest)(nil),               // 86: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),                   // 87: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),                  // 88: llmos.v1.ClusterStatus
-	(*UnfitNode)(nil),                      // 89: llmos.v1.UnfitNode
-	(*Upgrade)(nil),                        // 90: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),           // 91: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),            // 92: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),           // 93: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),             // 94: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),         // 95: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),        // 96: llmos.v1.CreateJoinTokenResponse
-	nil,                                    // 97: llmos.v1.Run.ParametersEntry
-	nil,                                    // 98: llmos.v1.ClusterStatus.SandboxProblemsEntry
-	(*JobSpec)(nil),                        // 99: llmos.v1.JobSpec
-	(*Fault)(nil),                          // 100: llmos.v1.Fault
-	(*Job)(nil),                            // 101: llmos.v1.Job
-	(*Attempt)(nil),                        // 102: llmos.v1.Attempt
-	(*Task)(nil),                           // 103: llmos.v1.Task
-	(*Allocation)(nil),                     // 104: llmos.v1.Allocation
-	(*Progress)(nil),                       // 105: llmos.v1.Progress
-	(*Event)(nil),                          // 106: llmos.v1.Event
-	(*ServiceView)(nil),                    // 107: llmos.v1.ServiceView
-	(*MetricSummary)(nil),                  // 108: llmos.v1.MetricSummary
-	(*SiteRun)(nil),                        // 109: llmos.v1.SiteRun
-	(*RequestRecord)(nil),                  // 110: llmos.v1.RequestRecord
-	(JobState)(0),                          // 111: llmos.v1.JobState
-	(*ReplicaStatus)(nil),                  // 112: llmos.v1.ReplicaStatus
-	(*JobDeletion)(nil),                    // 113: llmos.v1.JobDeletion
-	(*RoundsReport)(nil),                   // 114: llmos.v1.RoundsReport
-	(*Queue)(nil),                          // 115: llmos.v1.Queue
-	(*QuotaLimit)(nil),                     // 116: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                       // 117: llmos.v1.UsageDay
-	(*Reservation)(nil),                    // 118: llmos.v1.Reservation
-	(NetworkReach)(0),                      // 119: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),                // 120: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),                 // 121: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                    // 122: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                    // 123: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),                 // 124: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                     // 125: llmos.v1.Checkpoint
-	(*JobChange)(nil),                      // 126: llmos.v1.JobChange
-	(MetricGoal)(0),                        // 127: llmos.v1.MetricGoal
-	(*Node)(nil),                           // 128: llmos.v1.Node
-	(*NodeAccount)(nil),                    // 129: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                     // 130: llmos.v1.NodeSample
-	(*PoolView)(nil),                       // 131: llmos.v1.PoolView
-	(*HookStatus)(nil),                     // 132: llmos.v1.HookStatus
-	(MemberRole)(0),                        // 133: llmos.v1.MemberRole
-	(AccessRole)(0),                        // 134: llmos.v1.AccessRole
-	(*NodePresets)(nil),                    // 135: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),               // 136: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),                // 137: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                      // 138: llmos.v1.ExecInput
-	(*ForwardInput)(nil),                   // 139: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),                 // 140: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),              // 141: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),               // 142: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),           // 143: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),           // 144: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),             // 145: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),         // 146: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),            // 147: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),          // 148: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),            // 149: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),               // 150: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),             // 151: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),            // 152: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),          // 153: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),          // 154: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),            // 155: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),             // 156: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),            // 157: llmos.v1.ResizeVolumeRequest
-	(*SaveVolumeRequest)(nil),              // 158: llmos.v1.SaveVolumeRequest
-	(*RecoverVolumeRequest)(nil),           // 159: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),            // 160: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),               // 161: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),              // 162: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),                // 163: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),             // 164: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),            // 165: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),         // 166: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),          // 167: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),         // 168: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),             // 169: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),           // 170: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),              // 171: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                       // 172: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                     // 173: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),                  // 174: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),                // 175: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),             // 176: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),              // 177: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),          // 178: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),          // 179: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),            // 180: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),        // 181: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),           // 182: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),         // 183: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),           // 184: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),              // 185: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                    // 186: llmos.v1.ContentPart
-	(*FetchProgress)(nil),                  // 187: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),         // 188: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),         // 189: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                     // 190: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),            // 191: llmos.v1.ListVolumesResponse
-	(*SaveVolumeResponse)(nil),             // 192: llmos.v1.SaveVolumeResponse
-	(*RecoverVolumeResponse)(nil),          // 193: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),           // 194: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),              // 195: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),             // 196: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),               // 197: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),            // 198: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),           // 199: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),        // 200: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),         // 201: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),        // 202: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),                  // 203: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),          // 204: llmos.v1.ReportTrafficResponse
-	(*RenewResponse)(nil),                  // 205: llmos.v1.RenewResponse
+	(BlockerKind)(0),                       // 1: llmos.v1.BlockerKind
+	(SecuritySeverity)(0),                  // 2: llmos.v1.SecuritySeverity
+	(CheckpointState)(0),                   // 3: llmos.v1.CheckpointState
+	(*IssueGatewayCertificateRequest)(nil), // 4: llmos.v1.IssueGatewayCertificateRequest
+	(*SubmitJobRequest)(nil),               // 5: llmos.v1.SubmitJobRequest
+	(*RollbackServiceRequest)(nil),         // 6: llmos.v1.RollbackServiceRequest
+	(*SubmitJobResponse)(nil),              // 7: llmos.v1.SubmitJobResponse
+	(*SubmitJobsRequest)(nil),              // 8: llmos.v1.SubmitJobsRequest
+	(*SubmitJobsResponse)(nil),             // 9: llmos.v1.SubmitJobsResponse
+	(*SubmittedJob)(nil),                   // 10: llmos.v1.SubmittedJob
+	(*GetJobRequest)(nil),                  // 11: llmos.v1.GetJobRequest
+	(*JobView)(nil),                        // 12: llmos.v1.JobView
+	(*Problem)(nil),                        // 13: llmos.v1.Problem
+	(*ReplicaView)(nil),                    // 14: llmos.v1.ReplicaView
+	(*Stall)(nil),                          // 15: llmos.v1.Stall
+	(*ListJobsRequest)(nil),                // 16: llmos.v1.ListJobsRequest
+	(*SlurmJobFilter)(nil),                 // 17: llmos.v1.SlurmJobFilter
+	(*ListJobsResponse)(nil),               // 18: llmos.v1.ListJobsResponse
+	(*StopJobRequest)(nil),                 // 19: llmos.v1.StopJobRequest
+	(*StopJobResponse)(nil),                // 20: llmos.v1.StopJobResponse
+	(*StopJobsRequest)(nil),                // 21: llmos.v1.StopJobsRequest
+	(*StopJobsResponse)(nil),               // 22: llmos.v1.StopJobsResponse
+	(*DeleteJobsRequest)(nil),              // 23: llmos.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),             // 24: llmos.v1.DeleteJobsResponse
+	(*ExplainJobRequest)(nil),              // 25: llmos.v1.ExplainJobRequest
+	(*Explanation)(nil),                    // 26: llmos.v1.Explanation
+	(*Blocker)(nil),                        // 27: llmos.v1.Blocker
+	(*FailureGroup)(nil),                   // 28: llmos.v1.FailureGroup
+	(*PlanJobRequest)(nil),                 // 29: llmos.v1.PlanJobRequest
+	(*PlanJobResponse)(nil),                // 30: llmos.v1.PlanJobResponse
+	(*PlannedTask)(nil),                    // 31: llmos.v1.PlannedTask
+	(*ListQueuesRequest)(nil),              // 32: llmos.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),             // 33: llmos.v1.ListQueuesResponse
+	(*QueueView)(nil),                      // 34: llmos.v1.QueueView
+	(*SetQueuesRequest)(nil),               // 35: llmos.v1.SetQueuesRequest
+	(*SetQueuesResponse)(nil),              // 36: llmos.v1.SetQueuesResponse
+	(*ListUsageRequest)(nil),               // 37: llmos.v1.ListUsageRequest
+	(*ListUsageResponse)(nil),              // 38: llmos.v1.ListUsageResponse
+	(*PlanReservationRequest)(nil),         // 39: llmos.v1.PlanReservationRequest
+	(*PlanReservationResponse)(nil),        // 40: llmos.v1.PlanReservationResponse
+	(*CreateReservationRequest)(nil),       // 41: llmos.v1.CreateReservationRequest
+	(*CreateReservationResponse)(nil),      // 42: llmos.v1.CreateReservationResponse
+	(*RemoveReservationRequest)(nil),       // 43: llmos.v1.RemoveReservationRequest
+	(*RemoveReservationResponse)(nil),      // 44: llmos.v1.RemoveReservationResponse
+	(*ListReservationsRequest)(nil),        // 45: llmos.v1.ListReservationsRequest
+	(*ListReservationsResponse)(nil),       // 46: llmos.v1.ListReservationsResponse
+	(*EffectiveQueueRules)(nil),            // 47: llmos.v1.EffectiveQueueRules
+	(*ServerSecurity)(nil),                 // 48: llmos.v1.ServerSecurity
+	(*CheckSecurityRequest)(nil),           // 49: llmos.v1.CheckSecurityRequest
+	(*SecurityReport)(nil),                 // 50: llmos.v1.SecurityReport
+	(*SecurityFinding)(nil),                // 51: llmos.v1.SecurityFinding
+	(*GetSchedulerConfigRequest)(nil),      // 52: llmos.v1.GetSchedulerConfigRequest
+	(*SetSchedulerConfigRequest)(nil),      // 53: llmos.v1.SetSchedulerConfigRequest
+	(*SetSchedulerConfigResponse)(nil),     // 54: llmos.v1.SetSchedulerConfigResponse
+	(*DrainNodeRequest)(nil),               // 55: llmos.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),              // 56: llmos.v1.DrainNodeResponse
+	(*ListCheckpointsRequest)(nil),         // 57: llmos.v1.ListCheckpointsRequest
+	(*ListCheckpointsResponse)(nil),        // 58: llmos.v1.ListCheckpointsResponse
+	(*CheckpointProtection)(nil),           // 59: llmos.v1.CheckpointProtection
+	(*ProtectedCheckpoint)(nil),            // 60: llmos.v1.ProtectedCheckpoint
+	(*CheckpointView)(nil),                 // 61: llmos.v1.CheckpointView
+	(*GetForecastRequest)(nil),             // 62: llmos.v1.GetForecastRequest
+	(*Forecast)(nil),                       // 63: llmos.v1.Forecast
+	(*ForecastSeries)(nil),                 // 64: llmos.v1.ForecastSeries
+	(*ForecastPoint)(nil),                  // 65: llmos.v1.ForecastPoint
+	(*WatchChangesRequest)(nil),            // 66: llmos.v1.WatchChangesRequest
+	(*Changes)(nil),                        // 67: llmos.v1.Changes
+	(*UpdateJobsRequest)(nil),              // 68: llmos.v1.UpdateJobsRequest
+	(*UpdateJobsResponse)(nil),             // 69: llmos.v1.UpdateJobsResponse
+	(*GetSeriesRequest)(nil),               // 70: llmos.v1.GetSeriesRequest
+	(*GetSeriesResponse)(nil),              // 71: llmos.v1.GetSeriesResponse
+	(*Series)(nil),                         // 72: llmos.v1.Series
+	(*ListRunsRequest)(nil),                // 73: llmos.v1.ListRunsRequest
+	(*ListRunsResponse)(nil),               // 74: llmos.v1.ListRunsResponse
+	(*Run)(nil),                            // 75: llmos.v1.Run
+	(*GetReportRequest)(nil),               // 76: llmos.v1.GetReportRequest
+	(*JobReport)(nil),                      // 77: llmos.v1.JobReport
+	(*TimePart)(nil),                       // 78: llmos.v1.TimePart
+	(*TimeLoss)(nil),                       // 79: llmos.v1.TimeLoss
+	(*WatchJobRequest)(nil),                // 80: llmos.v1.WatchJobRequest
+	(*ListNodesRequest)(nil),               // 81: llmos.v1.ListNodesRequest
+	(*SlurmNodeFilter)(nil),                // 82: llmos.v1.SlurmNodeFilter
+	(*NodeView)(nil),                       // 83: llmos.v1.NodeView
+	(*ListNodesResponse)(nil),              // 84: llmos.v1.ListNodesResponse
+	(*RemoveNodeRequest)(nil),              // 85: llmos.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),             // 86: llmos.v1.RemoveNodeResponse
+	(*ContentHealth)(nil),                  // 87: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),               // 88: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),                   // 89: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),                  // 90: llmos.v1.ClusterStatus
+	(*UnfitNode)(nil),                      // 91: llmos.v1.UnfitNode
+	(*Upgrade)(nil),                        // 92: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),           // 93: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),            // 94: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),           // 95: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),             // 96: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),         // 97: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),        // 98: llmos.v1.CreateJoinTokenResponse
+	nil,                                    // 99: llmos.v1.Run.ParametersEntry
+	nil,                                    // 100: llmos.v1.ClusterStatus.SandboxProblemsEntry
+	(*JobSpec)(nil),                        // 101: llmos.v1.JobSpec
+	(*Fault)(nil),                          // 102: llmos.v1.Fault
+	(*Job)(nil),                            // 103: llmos.v1.Job
+	(*Attempt)(nil),                        // 104: llmos.v1.Attempt
+	(*Task)(nil),                           // 105: llmos.v1.Task
+	(*Allocation)(nil),                     // 106: llmos.v1.Allocation
+	(*Progress)(nil),                       // 107: llmos.v1.Progress
+	(*Event)(nil),                          // 108: llmos.v1.Event
+	(*ServiceView)(nil),                    // 109: llmos.v1.ServiceView
+	(*MetricSummary)(nil),                  // 110: llmos.v1.MetricSummary
+	(*SiteRun)(nil),                        // 111: llmos.v1.SiteRun
+	(*RequestRecord)(nil),                  // 112: llmos.v1.RequestRecord
+	(JobState)(0),                          // 113: llmos.v1.JobState
+	(*ReplicaStatus)(nil),                  // 114: llmos.v1.ReplicaStatus
+	(*JobDeletion)(nil),                    // 115: llmos.v1.JobDeletion
+	(*RoundsReport)(nil),                   // 116: llmos.v1.RoundsReport
+	(*Queue)(nil),                          // 117: llmos.v1.Queue
+	(*QuotaLimit)(nil),                     // 118: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                       // 119: llmos.v1.UsageDay
+	(*Reservation)(nil),                    // 120: llmos.v1.Reservation
+	(NetworkReach)(0),                      // 121: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),                // 122: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),                 // 123: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                    // 124: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                    // 125: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),                 // 126: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                     // 127: llmos.v1.Checkpoint
+	(*JobChange)(nil),                      // 128: llmos.v1.JobChange
+	(MetricGoal)(0),                        // 129: llmos.v1.MetricGoal
+	(*Node)(nil),                           // 130: llmos.v1.Node
+	(*NodeAccount)(nil),                    // 131: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                     // 132: llmos.v1.NodeSample
+	(*PoolView)(nil),                       // 133: llmos.v1.PoolView
+	(*HookStatus)(nil),                     // 134: llmos.v1.HookStatus
+	(MemberRole)(0),                        // 135: llmos.v1.MemberRole
+	(AccessRole)(0),                        // 136: llmos.v1.AccessRole
+	(*NodePresets)(nil),                    // 137: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),               // 138: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),                // 139: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                      // 140: llmos.v1.ExecInput
+	(*ForwardInput)(nil),                   // 141: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),                 // 142: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),              // 143: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),               // 144: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),           // 145: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),           // 146: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),             // 147: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),         // 148: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),            // 149: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),          // 150: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),            // 151: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),               // 152: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),             // 153: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),            // 154: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),          // 155: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),          // 156: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),            // 157: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),             // 158: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),            // 159: llmos.v1.ResizeVolumeRequest
+	(*SaveVolumeRequest)(nil),              // 160: llmos.v1.SaveVolumeRequest
+	(*RecoverVolumeRequest)(nil),           // 161: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),            // 162: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),               // 163: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),              // 164: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),                // 165: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),             // 166: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),            // 167: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),         // 168: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),          // 169: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),         // 170: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),             // 171: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),           // 172: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),              // 173: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                       // 174: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                     // 175: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),                  // 176: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),                // 177: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),             // 178: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),              // 179: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),          // 180: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),          // 181: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),            // 182: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),        // 183: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),           // 184: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),         // 185: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),           // 186: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),              // 187: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                    // 188: llmos.v1.ContentPart
+	(*FetchProgress)(nil),                  // 189: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),         // 190: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),         // 191: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                     // 192: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),            // 193: llmos.v1.ListVolumesResponse
+	(*SaveVolumeResponse)(nil),             // 194: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeResponse)(nil),          // 195: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),           // 196: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),              // 197: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),             // 198: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),               // 199: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),            // 200: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),           // 201: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),        // 202: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),         // 203: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),        // 204: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),                  // 205: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),          // 206: llmos.v1.ReportTrafficResponse
+	(*RenewResponse)(nil),                  // 207: llmos.v1.RenewResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	99,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
-	4,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
-	9,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
-	6,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	100, // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	101, // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	102, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	103, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	104, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	105, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	106, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	107, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
-	13,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
-	14,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
-	12,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
-	108, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
-	109, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
-	110, // 17: llmos.v1.JobView.request:type_name -> llmos.v1.RequestRecord
+	101, // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	5,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
+	10,  // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
+	7,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
+	102, // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	103, // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	104, // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	105, // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	106, // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	107, // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	108, // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	109, // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	14,  // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
+	15,  // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
+	13,  // 14: llmos.v1.JobView.problem:type_name -> llmos.v1.Problem
+	110, // 15: llmos.v1.JobView.metrics:type_name -> llmos.v1.MetricSummary
+	111, // 16: llmos.v1.JobView.site_run:type_name -> llmos.v1.SiteRun
+	112, // 17: llmos.v1.JobView.request:type_name -> llmos.v1.RequestRecord
 	0,   // 18: llmos.v1.Problem.kind:type_name -> llmos.v1.ProblemKind
-	111, // 19: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	112, // 20: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	111, // 21: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
-	16,  // 22: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
-	11,  // 23: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	19,  // 24: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
-	113, // 25: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
-	111, // 26: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	106, // 27: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	57,  // 28: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
-	12,  // 29: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
-	26,  // 30: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
-	25,  // 31: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
-	114, // 32: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
-	99,  // 33: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	29,  // 34: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	25,  // 35: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	25,  // 36: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	32,  // 37: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	115, // 38: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	116, // 39: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	45,  // 40: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	115, // 41: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	117, // 42: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	118, // 43: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	118, // 44: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	118, // 45: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	119, // 46: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	49,  // 47: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	1,   // 48: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	120, // 49: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	121, // 50: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	122, // 51: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	123, // 52: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	59,  // 53: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	106, // 54: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	124, // 55: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	57,  // 56: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	58,  // 57: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	58,  // 58: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	2,   // 59: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	125, // 60: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	62,  // 61: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	63,  // 62: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	63,  // 63: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	126, // 64: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	11,  // 65: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	70,  // 66: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	127, // 67: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	73,  // 68: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	127, // 69: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	111, // 70: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	97,  // 71: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	108, // 72: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	12,  // 73: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	76,  // 74: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	77,  // 75: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	76,  // 76: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	80,  // 77: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	128, // 78: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	129, // 79: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	130, // 80: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	104, // 81: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	106, // 82: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	121, // 83: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	123, // 84: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	81,  // 85: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	121, // 86: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	123, // 87: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	121, // 88: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	121, // 89: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	121, // 90: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	46,  // 91: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	87,  // 92: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	90,  // 93: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	106, // 94: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	85,  // 95: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	98,  // 96: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	131, // 97: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	132, // 98: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	89,  // 99: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
-	133, // 100: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	134, // 101: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	135, // 102: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	4,   // 103: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	7,   // 104: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	10,  // 105: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	15,  // 106: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	18,  // 107: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	20,  // 108: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	22,  // 109: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
-	136, // 110: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	66,  // 111: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	24,  // 112: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	78,  // 113: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	64,  // 114: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	137, // 115: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	68,  // 116: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	71,  // 117: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	74,  // 118: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	138, // 119: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	139, // 120: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	79,  // 121: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	83,  // 122: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	86,  // 123: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	95,  // 124: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	27,  // 125: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	30,  // 126: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	33,  // 127: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	35,  // 128: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	39,  // 129: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	37,  // 130: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	41,  // 131: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	43,  // 132: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	140, // 133: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	141, // 134: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	142, // 135: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	50,  // 136: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	51,  // 137: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	47,  // 138: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	53,  // 139: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	143, // 140: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	55,  // 141: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	144, // 142: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	145, // 143: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	146, // 144: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	147, // 145: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	148, // 146: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	149, // 147: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	150, // 148: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	151, // 149: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	152, // 150: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	153, // 151: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	154, // 152: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	155, // 153: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	156, // 154: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	157, // 155: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	158, // 156: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
-	159, // 157: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	160, // 158: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	60,  // 159: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	161, // 160: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	162, // 161: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	163, // 162: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	164, // 163: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	165, // 164: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	5,   // 165: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	166, // 166: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	167, // 167: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	168, // 168: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	91,  // 169: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	94,  // 170: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	92,  // 171: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	169, // 172: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	139, // 173: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	170, // 174: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	3,   // 175: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
-	6,   // 176: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	8,   // 177: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	11,  // 178: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	17,  // 179: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	19,  // 180: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	21,  // 181: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	23,  // 182: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	171, // 183: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	67,  // 184: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	25,  // 185: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	11,  // 186: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	65,  // 187: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	172, // 188: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	69,  // 189: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	72,  // 190: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	75,  // 191: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	173, // 192: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	174, // 193: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	82,  // 194: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	84,  // 195: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	88,  // 196: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	96,  // 197: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	28,  // 198: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	31,  // 199: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	34,  // 200: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	36,  // 201: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	40,  // 202: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	38,  // 203: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	42,  // 204: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	44,  // 205: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	175, // 206: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	176, // 207: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	177, // 208: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	120, // 209: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	52,  // 210: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	48,  // 211: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	54,  // 212: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	178, // 213: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	56,  // 214: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	179, // 215: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	180, // 216: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	181, // 217: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	182, // 218: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	183, // 219: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	184, // 220: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	185, // 221: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	186, // 222: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	187, // 223: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	188, // 224: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	189, // 225: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	190, // 226: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	191, // 227: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	190, // 228: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	192, // 229: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
-	193, // 230: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	194, // 231: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	61,  // 232: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	195, // 233: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	196, // 234: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	197, // 235: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	198, // 236: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	199, // 237: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	6,   // 238: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	200, // 239: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	201, // 240: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	202, // 241: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	90,  // 242: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	90,  // 243: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	93,  // 244: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	203, // 245: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	174, // 246: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	204, // 247: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	205, // 248: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
-	176, // [176:249] is the sub-list for method output_type
-	103, // [103:176] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	113, // 19: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	114, // 20: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	113, // 21: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	17,  // 22: llmos.v1.ListJobsRequest.slurm:type_name -> llmos.v1.SlurmJobFilter
+	12,  // 23: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
+	20,  // 24: llmos.v1.StopJobsResponse.jobs:type_name -> llmos.v1.StopJobResponse
+	115, // 25: llmos.v1.DeleteJobsResponse.jobs:type_name -> llmos.v1.JobDeletion
+	113, // 26: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	108, // 27: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	59,  // 28: llmos.v1.Explanation.checkpoint_protection:type_name -> llmos.v1.CheckpointProtection
+	13,  // 29: llmos.v1.Explanation.problem:type_name -> llmos.v1.Problem
+	28,  // 30: llmos.v1.Explanation.failures:type_name -> llmos.v1.FailureGroup
+	26,  // 31: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
+	116, // 32: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
+	27,  // 33: llmos.v1.Explanation.blocker:type_name -> llmos.v1.Blocker
+	1,   // 34: llmos.v1.Blocker.kind:type_name -> llmos.v1.BlockerKind
+	101, // 35: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	31,  // 36: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	26,  // 37: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	26,  // 38: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	34,  // 39: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	117, // 40: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	118, // 41: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	47,  // 42: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	117, // 43: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	119, // 44: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	120, // 45: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	120, // 46: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	120, // 47: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	121, // 48: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	51,  // 49: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	2,   // 50: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	122, // 51: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	123, // 52: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	124, // 53: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	125, // 54: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	61,  // 55: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	108, // 56: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	126, // 57: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	59,  // 58: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	60,  // 59: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	60,  // 60: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	3,   // 61: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	127, // 62: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	64,  // 63: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	65,  // 64: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	65,  // 65: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	128, // 66: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	12,  // 67: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	72,  // 68: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	129, // 69: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	75,  // 70: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	129, // 71: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	113, // 72: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	99,  // 73: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	110, // 74: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	13,  // 75: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	78,  // 76: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	79,  // 77: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	78,  // 78: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	82,  // 79: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	130, // 80: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	131, // 81: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	132, // 82: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	106, // 83: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	108, // 84: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	123, // 85: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	125, // 86: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	83,  // 87: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	123, // 88: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	125, // 89: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	123, // 90: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	123, // 91: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	123, // 92: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	48,  // 93: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	89,  // 94: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	92,  // 95: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	108, // 96: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	87,  // 97: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	100, // 98: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	133, // 99: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	134, // 100: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	91,  // 101: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
+	135, // 102: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	136, // 103: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	137, // 104: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	5,   // 105: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	8,   // 106: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	11,  // 107: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	16,  // 108: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	19,  // 109: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	21,  // 110: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	23,  // 111: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	138, // 112: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	68,  // 113: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	25,  // 114: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	80,  // 115: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	66,  // 116: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	139, // 117: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	70,  // 118: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	73,  // 119: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	76,  // 120: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	140, // 121: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	141, // 122: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	81,  // 123: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	85,  // 124: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	88,  // 125: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	97,  // 126: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	29,  // 127: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	32,  // 128: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	35,  // 129: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	37,  // 130: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	41,  // 131: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	39,  // 132: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	43,  // 133: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	45,  // 134: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	142, // 135: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	143, // 136: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	144, // 137: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	52,  // 138: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	53,  // 139: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	49,  // 140: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	55,  // 141: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	145, // 142: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	57,  // 143: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	146, // 144: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	147, // 145: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	148, // 146: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	149, // 147: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	150, // 148: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	151, // 149: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	152, // 150: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	153, // 151: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	154, // 152: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	155, // 153: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	156, // 154: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	157, // 155: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	158, // 156: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	159, // 157: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	160, // 158: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
+	161, // 159: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	162, // 160: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	62,  // 161: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	163, // 162: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	164, // 163: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	165, // 164: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	166, // 165: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	167, // 166: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	6,   // 167: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	168, // 168: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	169, // 169: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	170, // 170: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	93,  // 171: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	96,  // 172: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	94,  // 173: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	171, // 174: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	141, // 175: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	172, // 176: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 177: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
+	7,   // 178: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	9,   // 179: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	12,  // 180: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	18,  // 181: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	20,  // 182: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	22,  // 183: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	24,  // 184: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	173, // 185: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	69,  // 186: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	26,  // 187: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	12,  // 188: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	67,  // 189: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	174, // 190: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	71,  // 191: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	74,  // 192: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	77,  // 193: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	175, // 194: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	176, // 195: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	84,  // 196: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	86,  // 197: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	90,  // 198: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	98,  // 199: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	30,  // 200: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	33,  // 201: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	36,  // 202: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	38,  // 203: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	42,  // 204: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	40,  // 205: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	44,  // 206: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	46,  // 207: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	177, // 208: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	178, // 209: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	179, // 210: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	122, // 211: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	54,  // 212: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	50,  // 213: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	56,  // 214: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	180, // 215: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	58,  // 216: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	181, // 217: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	182, // 218: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	183, // 219: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	184, // 220: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	185, // 221: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	186, // 222: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	187, // 223: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	188, // 224: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	189, // 225: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	190, // 226: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	191, // 227: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	192, // 228: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	193, // 229: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	192, // 230: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	194, // 231: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
+	195, // 232: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	196, // 233: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	63,  // 234: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	197, // 235: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	198, // 236: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	199, // 237: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	200, // 238: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	201, // 239: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	7,   // 240: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	202, // 241: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	203, // 242: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	204, // 243: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	92,  // 244: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	92,  // 245: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	95,  // 246: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	205, // 247: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	176, // 248: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	206, // 249: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	207, // 250: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
+	178, // [178:251] is the sub-list for method output_type
+	105, // [105:178] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -8997,14 +9124,14 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_volume_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_workdir_proto_init()
-	file_llmos_v1_api_proto_msgTypes[65].OneofWrappers = []any{}
+	file_llmos_v1_api_proto_msgTypes[66].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   96,
+			NumEnums:      4,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

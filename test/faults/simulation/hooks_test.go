@@ -203,16 +203,6 @@ func (h *hookLimits) checkPlacement(job *pb.Job) {
 	}
 }
 
-// findPrologFailure returns the failure of n that has the given message, or nil. n may be nil.
-func findPrologFailure(n *pb.Node, message string) *pb.HookFailure {
-	for _, f := range n.GetHookFailures() {
-		if f.Message == message {
-			return f
-		}
-	}
-	return nil
-}
-
 func (h *hookLimits) checkJob(before *state.State, label string, f *failingJob) {
 	c := h.c
 	st := c.State()
@@ -223,17 +213,18 @@ func (h *hookLimits) checkJob(before *state.State, label string, f *failingJob) 
 	}
 	nodes := slices.Collect(st.Nodes())
 	f.limit = max(f.limit, len(nodes)*h.drainPercent/100, 1)
+	key := state.HookJobKey(job)
 	hasNewFailure := false
 	for _, n := range nodes {
-		old := findPrologFailure(before.Node(n.Id), label)
-		if failure := findPrologFailure(n, label); failure.GetFailedMs() > old.GetFailedMs() {
+		old := state.FindHookFailure(before.Node(n.Id), key)
+		if failure := state.FindHookFailure(n, key); failure.GetFailedMs() > old.GetFailedMs() {
 			if old == nil && f.drained[n.Id] && !failure.OverLimit {
 				c.Failf("job %s has drained node %s again", f.id, n.Id)
 			}
 			f.failed[n.Id] = st.TimeMS()
 			hasNewFailure = true
 		}
-		if n.Drain.GetForHook() && n.Drain.Reason == label {
+		if n.Drain.GetForHook() && n.HookFailure.GetJobKey() == key {
 			f.drained[n.Id] = true
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"llmos/agent/reconcile"
@@ -30,6 +29,8 @@ type promises struct {
 	lost        map[string]bool    // digests of the content whose last copy a fault has destroyed
 	undelivered map[string]bool    // IDs of the finished jobs about which ada has not heard
 	followed    map[[2]string]bool // the IDs of a service and of a job that any of its revisions has followed
+
+	versionDigests map[string]string // by NAME@VERSION, including the deleted versions
 
 	lastChange      string
 	changedAt       time.Duration // time of lastChange
@@ -55,7 +56,7 @@ func newPromises(c *cluster) *promises {
 	return &promises{c: c, updates: updateLosses{accepted: map[string]bool{}},
 		ranked: rankedJobs{}, shellFiles: map[string]content{}, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
 		exposed: map[string]bool{}, moves: replicaMoves{c: c, watched: map[string]*pb.Job{}}, hooks: newHookLimits(c),
-		followed: map[[2]string]bool{}}
+		followed: map[[2]string]bool{}, versionDigests: map[string]string{}}
 }
 
 func (p *promises) checkEntry(before *state.State, commands []*pb.Command, results []*pb.Result) {
@@ -96,11 +97,32 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	c.volumes.checkEntry(before, commands, results)
 	c.sites.checkEntry(before)
 	p.checkResultsDoNotExpire(before, commands)
+	p.checkVersionsKeepContent(before)
 	c.checkBill(before)
 	c.checkPersonalKeys()
 	p.moves.checkEntry(before, commands)
 	p.updates.checkEntry(c, before, commands)
 	p.hooks.checkEntry(before)
+}
+
+// checkVersionsKeepContent requires that NAME@VERSION never names other content, even after a deletion
+// or a restore.
+func (p *promises) checkVersionsKeepContent(before *state.State) {
+	st := p.c.State()
+	if st.SameArtifacts(before) {
+		return
+	}
+	for v := range st.ArtifactVersions("") {
+		if before.ArtifactVersion(v.Artifact, v.Version) == v {
+			continue
+		}
+		ref := fmt.Sprintf("%s@%d", v.Artifact, v.Version)
+		digest := string(v.ManifestSha256)
+		if old, known := p.versionDigests[ref]; known && old != digest {
+			p.c.Failf("%s names %s, but has named %s", ref, p.c.labels[digest], p.c.labels[old])
+		}
+		p.versionDigests[ref] = digest
+	}
 }
 
 // checkResultsDoNotExpire rejects a garbage collection that deletes checkpoints or written files without a
@@ -282,8 +304,7 @@ func (c *cluster) lacksInput(job *pb.Job) bool {
 
 func (c *cluster) isGone(ref *pb.ArtifactRef) bool {
 	v := c.State().ArtifactVersion(ref.GetName(), ref.GetVersion())
-	isRecreated := !slices.Equal(v.GetManifestSha256(), ref.GetManifestSha256()) // a new artifact reuses the numbers
-	return isRecreated || len(v.GetNodeIds()) == 0 || c.countCopies(ref.GetManifestSha256()) == 0
+	return len(v.GetNodeIds()) == 0 || c.countCopies(ref.GetManifestSha256()) == 0
 }
 
 // checkContentInUse requires copies of all inputs and current weights that no fault has destroyed.
@@ -372,10 +393,15 @@ func (c *cluster) waitsForNodeOfService(job *pb.Job) bool {
 	if c.Leader == nil || !job.Spec.Placement.GetWholeNode() {
 		return false
 	}
-	reason := c.Leader.Explain(job.Id).GetReason()
-	service := c.State().UnfinishedJobByName(servingQueue, updatedService)
-	staysBlocked := service.GetSpec().GetService().GetRollout().GetKeep()
-	return strings.Contains(reason, " indefinitely") || staysBlocked && strings.Contains(reason, "reserved for "+service.Id)
+	switch blocker := c.Leader.Explain(job.Id).GetBlocker(); blocker.GetKind() {
+	case pb.BlockerKind_BLOCKER_KIND_UNBOUNDED_JOBS:
+		return true
+	case pb.BlockerKind_BLOCKER_KIND_CLAIM:
+		service := c.State().UnfinishedJobByName(servingQueue, updatedService)
+		staysBlocked := service.GetSpec().GetService().GetRollout().GetKeep()
+		return staysBlocked && (blocker.JobId == service.Id || c.State().Job(blocker.JobId).GetParent() == service.Id)
+	}
+	return false
 }
 
 // findUnfinishedWork returns something that must still happen, or "".

@@ -5,7 +5,6 @@ package simulation
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"llmos/fsm/state"
@@ -150,7 +149,7 @@ func (c *cluster) findUnfinishedUpdate(service *pb.Job) string {
 		return ""
 	}
 	x := c.Leader.Explain(service.Id)
-	if !strings.Contains(x.GetReason(), " is pending: ") || x.GetRemedy() == "" {
+	if x.GetBlocker().GetKind() != pb.BlockerKind_BLOCKER_KIND_PENDING_REPLICA || x.GetRemedy() == "" {
 		return fmt.Sprintf("the update of %s has not ended and is not reported as blocked: %s", service.Id, x.GetReason())
 	}
 	if c.hasNodesForUpdate(service, replicas) {
