@@ -4,6 +4,9 @@
 // 7 on, an archive also contains a directory store, and from state version 10 on, volumes and a
 // workspace. Tests start a cluster on that data, resume jobs from its checkpoints and open its volumes.
 //
-// Another test builds a release and upgrades a running cluster of it under load, one process at a
-// time. That test needs the release's commit and runs only in make e2e-upgrade.
+// The archives named COMMIT-tail.tar.gz contain the directory of a server that was killed at least 2,000
+// log entries after its last snapshot, and the state hash and the objects that the server last reported.
+//
+// Other tests build a release and upgrade a running cluster of it, one process at a time. Those tests
+// need the release's commit and run only in make e2e-upgrade.
 package upgrade

@@ -120,15 +120,15 @@ func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	}
 }
 
-// reissueCertificates reissues the server and agent certificates, because the stored ones expire.
-func reissueCertificates(t *testing.T, dir string) {
+// reissueCertificates reissues the certificates of the given members, because the stored ones expire.
+func reissueCertificates(t *testing.T, dir string, members ...string) {
 	t.Helper()
 	pemKey, err := os.ReadFile(filepath.Join(dir, "server1", "ca.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	block, _ := pem.Decode(pemKey)
-	for _, member := range []string{"agent1", "client"} {
+	for _, member := range members {
 		tlsDir := filepath.Join(dir, member, "tls")
 		creds, err := transport.LoadCredentials(tlsDir)
 		if err != nil {
@@ -166,9 +166,14 @@ func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 // members is not empty, unpackFixture extracts only those members.
 func unpackFixture(t *testing.T, r release, members ...string) (fixtureDir string) {
 	t.Helper()
+	return unpackArchive(t, filepath.Join("testdata", r.Commit+".tar.gz"), members...)
+}
+
+func unpackArchive(t *testing.T, file string, members ...string) (fixtureDir string) {
+	t.Helper()
 	dir := t.TempDir()
 	// The files keep their modes and times, because both are part of a volume's content.
-	args := append([]string{"-xzpf", filepath.Join("testdata", r.Commit+".tar.gz"), "-C", dir}, members...)
+	args := append([]string{"-xzpf", file, "-C", dir}, members...)
 	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
 		t.Fatalf("tar failed: %v: %s", err, out)
 	}
@@ -183,25 +188,30 @@ func startFromFixture(t *testing.T, r release) *fixture.Cluster {
 	return c
 }
 
+// startStoredServer starts the current binary on the server's directory in an unpacked archive.
+func startStoredServer(t *testing.T, dir string) *fixture.Cluster {
+	t.Helper()
+	reissueCertificates(t, dir, "client")
+	// The server would delete audit files that are older than 90 days.
+	runLocally(t, dir, "find server1 -exec touch {} +")
+	c := fixture.Start(t, rig.Config{Dir: dir, Servers: 1, Devices: "2xH100-80GB", Timing: "fast", NoSharedDir: true})
+	c.Must(os.WriteFile(filepath.Join(c.ClientDir(), "client.json"), fmt.Appendf(nil, `{"servers":[%q]}`, c.Servers[0].Addr), 0o600))
+	return c
+}
+
 // startFromUnpackedFixture starts the current binary on a directory from unpackFixture.
 func startFromUnpackedFixture(t *testing.T, dir string) *fixture.Cluster {
 	t.Helper()
-	reissueCertificates(t, dir)
-	// The server would delete audit files that are older than 90 days.
-	runLocally(t, dir, "find server1 -exec touch {} +")
+	reissueCertificates(t, dir, "agent1")
 	// An agent rejects a data directory of another host until this file is deleted.
 	if err := os.RemoveAll(filepath.Join(dir, "agent1", "place.json")); err != nil {
 		t.Fatal(err)
 	}
-	c := fixture.Start(t, rig.Config{Dir: dir, Servers: 1, Devices: "2xH100-80GB", Timing: "fast", NoSharedDir: true})
-	ctx := c.Ctx
-	if err := os.WriteFile(filepath.Join(c.ClientDir(), "client.json"), fmt.Appendf(nil, `{"servers":[%q]}`, c.Servers[0].Addr), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	c := startStoredServer(t, dir)
 	// The stored node is ready and may have the agent's address, so only a new label shows that the agent has registered.
 	const newLabel = "started-from-archive"
 	c.AgentArgs = func(int) []string { return []string{"--label", newLabel + "=true"} }
-	if _, err := c.AddAgent(ctx, 0); err != nil {
+	if _, err := c.AddAgent(c.Ctx, 0); err != nil {
 		t.Fatal(err)
 	}
 	c.WaitForStdout(newLabel, "nodes", "-o", "json")
