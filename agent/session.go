@@ -222,6 +222,7 @@ func (s *sessionManager) runSession(parent context.Context, addr string) (welcom
 	node, changed := s.node.Watch()
 	hello := &pb.Hello{Node: node, Tasks: s.supervisor.taskReports(), SeenIndex: s.supervisor.seenIndex.Load(), ClusterId: s.clusterID, Protocol: compat.ProtocolVersion,
 		Host: s.location.Host, Folder: s.location.FileID, Generation: s.fence.Current().Number, GenerationTag: s.fence.Current().Tag,
+		// Servers of the previous release read these fields.
 		AcceptsDesiredParts: true, AcceptsPartialHoldings: true, AcceptsPeerHosts: true, AcceptsNetworkProbes: true}
 	inbound := make(chan *pb.ServerMessage, inboundQueueSize)
 	failed := make(chan error, 1)

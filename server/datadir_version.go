@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"llmos/fsm"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/datadir"
@@ -75,7 +74,7 @@ func (d *serverDir) raiseStateVersion(version uint32) error {
 	if err != nil {
 		return err
 	}
-	if version > stored && version > stateversion.FirstRelease {
+	if version > stored {
 		if err := d.SaveStateVersion(d.id, version, d.binaryVersion); err != nil {
 			return err
 		}

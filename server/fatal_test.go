@@ -99,10 +99,7 @@ func TestServerDoesNotStartWithCorruptDataDir(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := s.raft.Snapshot(); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
+	if err := s.Close(); err != nil { // a clean stop takes a snapshot
 		t.Fatal(err)
 	}
 	state, err := filepath.Glob(filepath.Join(s.cfg.DataDir, "raft", raftstore.SnapshotsDir, "*", "state.bin"))

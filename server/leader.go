@@ -162,7 +162,7 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 		if err == nil {
 			break
 		}
-		s.log.Error("failed to write the initial cluster record", "err", err)
+		s.log.Error("cannot serve as the leader yet", "err", err)
 		if !s.raft.IsLeader() || ctxtime.Sleep(ctx, initClusterRetryDelay) != nil {
 			return
 		}

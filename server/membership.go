@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
 	"llmos/server/autopilot"
@@ -49,7 +48,7 @@ type peerProbe struct {
 
 func (p *peerProbe) health() autopilot.ServerHealth {
 	return autopilot.ServerHealth{OK: p.ok, Duration: time.Since(p.since), AppliedIndex: p.status.GetAppliedIndex(), BinaryVersion: p.status.GetVersion(),
-		MaxStateVersion: max(p.status.GetStateVersionKnown(), stateversion.FirstRelease), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost(),
+		MaxStateVersion: p.status.GetStateVersionKnown(), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost(),
 		DiskFreeBytes: p.status.GetDiskFreeBytes()}
 }
 
@@ -292,7 +291,7 @@ func (m *membership) probePeer(ctx context.Context, id, addr string, w *peerProb
 	w.inFlight, w.lastStarted = false, start
 	if ok := err == nil; ok != w.ok || w.since.IsZero() {
 		w.ok, w.since = ok, time.Now()
-		if maxVersion, version := max(status.GetStateVersionKnown(), stateversion.FirstRelease), m.server.stateVersion(); ok && maxVersion < version {
+		if maxVersion, version := status.GetStateVersionKnown(), m.server.stateVersion(); ok && maxVersion < version {
 			m.server.log.Warn("a server's llmos version is too old for the cluster; that server cannot become a member until it is upgraded",
 				"server", id, "addr", addr, "program", status.GetVersion(), "knows", maxVersion, "state version", version)
 		}

@@ -36,8 +36,9 @@ import (
 
 // Timing for startup and shutdown.
 const (
-	drainTimeout      = 2 * time.Second // for calls in progress at shutdown
-	readyPollInterval = 20 * time.Millisecond
+	stopSnapshotTimeout = 10 * time.Second // for the snapshot at shutdown
+	drainTimeout        = 2 * time.Second  // for calls in progress at shutdown
+	readyPollInterval   = 20 * time.Millisecond
 )
 
 // Server is a running llmos server. New starts the server, Run waits for it to stop and Close stops
@@ -315,6 +316,19 @@ func (s *Server) Close() error {
 	return s.closeErr
 }
 
+// snapshotBeforeStop spares the next start the replay of the log, which a later release might do.
+func (s *Server) snapshotBeforeStop() {
+	done := make(chan error, 1)
+	go func() { done <- s.raft.Snapshot() }()
+	select {
+	case err := <-done:
+		if err != nil {
+			s.log.Warn("failed to take a snapshot before the stop; the next start replays the log", "err", err)
+		}
+	case <-time.After(stopSnapshotTimeout):
+	}
+}
+
 // shutdown reverses the steps of New. It drains the gateway first and then transfers leadership
 // while all components still work, so the other servers do not have to wait for an election
 // timeout.
@@ -344,6 +358,9 @@ func (s *Server) shutdown() error {
 	clean := true // false if Raft did not stop cleanly; proposals may then never complete
 	if s.raft != nil {
 		s.proposer.Stop()
+		if !failed {
+			s.snapshotBeforeStop()
+		}
 		err := s.raft.Close()
 		errs = append(errs, err)
 		if clean = err == nil && s.raft.DiskError() == nil; clean {

@@ -55,7 +55,7 @@ func (ss *sessionService) Connect(stream agentsessions.Stream) error {
 		return ss.server.notLeaderError()
 	}
 	ss.server.log.Info("agent connected", "node", s.Node, "name", hello.Node.Name, "session", s.Number)
-	err = ss.serveSession(stream, t, s, sessionmsg.NewDesiredSplitter(hello))
+	err = ss.serveSession(stream, t, s, hello.Protocol)
 	t.enqueueEvent(context.WithoutCancel(stream.Context()), controller.SessionClosed{NodeID: s.Node, Session: s.Number})
 	ss.server.log.Info("agent disconnected", "node", s.Node, "session", s.Number, "reason", err)
 	return err
@@ -115,10 +115,10 @@ func (ss *sessionService) recordNodeKey(ctx context.Context, n *pb.Node) {
 // serveSession relays messages in both directions until the session ends. Sending runs in a
 // separate goroutine, because a Send that is blocked on a dead agent returns only after the handler
 // returns.
-func (ss *sessionService) serveSession(stream agentsessions.Stream, t *leaderTerm, s *agentsessions.Session, splitter *sessionmsg.DesiredSplitter) error {
+func (ss *sessionService) serveSession(stream agentsessions.Stream, t *leaderTerm, s *agentsessions.Session, protocol uint32) error {
 	done := make(chan error, 2)
 	go func() { done <- ss.receiveLoop(stream, t, s) }()
-	go func() { done <- ss.sendLoop(stream, s, splitter) }()
+	go func() { done <- ss.sendLoop(stream, s, protocol) }()
 	select {
 	case err := <-done:
 		if errors.Is(err, io.EOF) {
@@ -134,7 +134,7 @@ func (ss *sessionService) serveSession(stream agentsessions.Stream, t *leaderTer
 
 // sendLoop sends queued messages, key updates and node revocations to the agent until the stream
 // ends.
-func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions.Session, splitter *sessionmsg.DesiredSplitter) error {
+func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions.Session, protocol uint32) error {
 	m, revoked := ss.server.revokedNodes.AgentMessage()
 	if m != nil {
 		if err := stream.Send(m); err != nil {
@@ -145,7 +145,7 @@ func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions
 	for {
 		if m != nil {
 			ss.server.port.ThrottleAgentSend()
-			if err := sendInParts(stream, m, splitter); err != nil {
+			if err := sendInParts(stream, m, protocol); err != nil {
 				return err
 			}
 		}
@@ -162,18 +162,11 @@ func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions
 }
 
 // sendInParts sends m, in several messages if it is a large desired state.
-func sendInParts(stream agentsessions.Stream, m *pb.ServerMessage, splitter *sessionmsg.DesiredSplitter) error {
-	if m.GetDesired() == nil {
+func sendInParts(stream agentsessions.Stream, m *pb.ServerMessage, protocol uint32) error {
+	if m.GetDesired() == nil || !compat.IsSupported(protocol) { // such an agent can stop the tasks that a part omits
 		return stream.Send(m)
 	}
-	parts, err := splitter.Split(m.GetDesired())
-	if err != nil {
-		return err
-	}
-	if parts == nil {
-		return stream.Send(m)
-	}
-	for _, part := range parts {
+	for _, part := range sessionmsg.SplitDesired(m.GetDesired()) {
 		if err := stream.Send(&pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: part}}); err != nil {
 			return err
 		}

@@ -2,10 +2,8 @@ package server
 
 import (
 	"context"
+	"errors"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"llmos/fsm"
 	"llmos/proto/compat"
@@ -60,20 +58,50 @@ func (s *Server) agentVersions() autopilot.Agents {
 	return autopilot.Agents{Nodes: s.fsm.State().Nodes(), Releases: releases, NowMS: s.Now().UnixMilli()}
 }
 
-// raiseVersionBeforeServing raises the state version of a cluster with one server, unless the upgrade is held
-// or has to wait for agents. Only an upgrade from the previous release waits, because rolling upgrades start
-// from that release. membership.raiseVersionIfDue handles all other cases.
+// raiseVersionBeforeServing raises a state version below the previous release, because only the state machine
+// implements those versions. It also finishes the upgrade of a cluster with one server, unless the upgrade is held
+// or has to wait for agents. membership.raiseVersionIfDue handles all other cases.
 func (s *Server) raiseVersionBeforeServing(ctx context.Context) error {
 	current := s.stateVersion()
 	members, _, err := s.raft.Members()
-	if err != nil || len(members) > 1 || current >= fsm.StateVersion || s.dir.upgradeRecord().Held {
+	if err != nil || current >= fsm.StateVersion {
 		return err
 	}
+	canFinish := len(members) == 1 && !s.dir.upgradeRecord().Held
 	agents := autopilot.Agents{Nodes: s.fsm.State().Nodes(), NowMS: s.Now().UnixMilli()} // no agent has a session yet
-	if _, awaited := agents.Blocking(fsm.StateVersion); len(awaited) > 0 && current >= compat.PreviousRelease {
+	_, awaited := agents.Blocking(fsm.StateVersion)
+	switch isUnsupported := current < compat.PreviousRelease; {
+	case canFinish && (isUnsupported || len(awaited) == 0):
+		return s.proposeVersionRaise(ctx, fsm.StateVersion, "")
+	case !isUnsupported:
 		return nil
 	}
-	return s.proposeVersionRaise(ctx, fsm.StateVersion, "")
+	if id := s.findOutdatedServer(ctx); id != "" {
+		s.log.Warn("a server is too old for a rolling upgrade, so it stays the leader; upgrade that server", "server", id)
+		return errors.Join(errOutdatedServer, s.raft.TransferLeadership(id))
+	}
+	return s.proposeVersionRaise(ctx, compat.PreviousRelease, "")
+}
+
+var errOutdatedServer = errors.New("another server is older than the previous release")
+
+// findOutdatedServer returns the ID of a reachable server that is older than the previous release, or "".
+// Such a server would stop at a raise of the state version, and the cluster could lose its quorum.
+func (s *Server) findOutdatedServer(ctx context.Context) string {
+	peers := s.peerServers()
+	for _, id := range peers.IDs() {
+		conn, err := peers.Dial(id)
+		if err != nil {
+			continue
+		}
+		callCtx, cancel := context.WithTimeout(ctx, statusTimeout)
+		status, err := pb.NewClusterServiceClient(conn).GetStatus(callCtx, &pb.GetStatusRequest{Local: true})
+		cancel()
+		if err == nil && status.StateVersionKnown < compat.PreviousRelease {
+			return id
+		}
+	}
+	return ""
 }
 
 // raiseVersionIfDue raises the state version once the automatic upgrade delay has passed and nothing blocks the upgrade.
@@ -147,8 +175,7 @@ func (s *Server) HoldUpgrade(ctx context.Context, release, local bool) (*pb.Upgr
 	return s.members.upgradeStatus(), nil
 }
 
-// sendUpgradeHold sends the hold or release to another server. A server from an older release lacks
-// the RPC. That is not an error, because such a server never raises the version.
+// sendUpgradeHold sends the hold or release to another server.
 func (s *Server) sendUpgradeHold(ctx context.Context, m autopilot.Member, release bool) error {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -160,9 +187,6 @@ func (s *Server) sendUpgradeHold(ctx context.Context, m autopilot.Member, releas
 		return err
 	}
 	_, err = pb.NewClusterServiceClient(conn).HoldUpgrade(ctx, &pb.HoldUpgradeRequest{Release: release, Local: true})
-	if status.Code(err) == codes.Unimplemented {
-		return nil
-	}
 	return err
 }
 

@@ -16,9 +16,6 @@ const (
 	ProtocolVersion = 11
 	// PreviousRelease is the oldest release whose clients and gateways the servers accept.
 	PreviousRelease = ProtocolVersion - 1
-	// GangListProtocolVersion is the first version in which an assignment can lack the lists that grow
-	// with the gang.
-	GangListProtocolVersion = 3
 )
 
 // ProtocolMetadataKey is the gRPC metadata key for the client's protocol version.
@@ -55,6 +52,9 @@ func Release(protocol uint32) uint32 {
 	return protocol
 }
 
+// IsSupported reports whether a peer with the given protocol version runs PreviousRelease or a later release.
+func IsSupported(protocol uint32) bool { return Release(protocol) >= PreviousRelease }
+
 // ReleaseOfVersion returns the release in a version such as "0.10.0+2811.g292b40ef". It returns 0 if the
 // version does not start with a release number.
 func ReleaseOfVersion(version string) uint32 {
@@ -78,7 +78,7 @@ func CheckClient(values []string) error {
 		return nil
 	}
 	protocol, err := strconv.ParseUint(values[0], 10, 32)
-	if err != nil || Release(uint32(protocol)) >= PreviousRelease {
+	if err != nil || IsSupported(uint32(protocol)) {
 		return nil
 	}
 	const format = "this client or gateway is older than llmos 0.%d, the oldest release that servers of llmos 0.%d accept"

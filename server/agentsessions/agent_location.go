@@ -21,7 +21,7 @@ func LocationFromHello(h *pb.Hello) AgentLocation {
 }
 
 // isSameAgent reports whether two locations have the same data directory and boot ID, so that the
-// two agents cannot be running at the same time. Older agents report no location and always match.
+// two agents cannot be running at the same time. An unknown location always matches.
 func (l AgentLocation) isSameAgent(o AgentLocation) bool {
 	return l.DataDirID == "" || o.DataDirID == "" || l.DataDirID == o.DataDirID && l.BootID == o.BootID
 }

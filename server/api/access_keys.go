@@ -11,7 +11,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -43,10 +42,6 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 	}
 	if name := req.GetQueue(); name != "" && st.Queue(name) == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue %q", name).Hint("to list the queues, run: llmos queue ls").At("queue", 0)
-	}
-	if req.GetControl() && !st.Supports(stateversion.ControlKeys) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "API keys for control endpoints are not available until the cluster upgrade is finished").
-			Hint("upgrade every server, then run: llmos upgrade finish").At("control", 0)
 	}
 	random := make([]byte, routes.KeyIDBytes+routes.KeySecretBytes)
 	_, _ = rand.Read(random) // never fails: crypto/rand crashes the process instead

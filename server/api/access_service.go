@@ -10,7 +10,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -63,9 +62,6 @@ func (s *accessService) previewChange(ctx context.Context, c *pb.ChangeAccess) (
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
 		return nil, err
-	}
-	if !st.Supports(stateversion.Access) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "user management is not available until the cluster upgrade is finished").Hint("upgrade every server, then run: llmos upgrade finish")
 	}
 	txn := state.Begin(st, st.Index()+1, s.b.Now().UnixMilli())
 	var before *access.Table

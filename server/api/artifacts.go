@@ -7,7 +7,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -295,9 +294,7 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: scope,
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
 			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}
-	if before.Supports(stateversion.Origins) {
-		publish.Limit = auth.FromContext(ctx).UserRecord().Limit()
-	}
+	publish.Limit = auth.FromContext(ctx).UserRecord().Limit()
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
 	if err != nil {
 		return nil, err

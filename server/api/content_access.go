@@ -106,28 +106,8 @@ func statPublishableContent(ctx context.Context, st *state.State, agent pb.Agent
 	if err != nil {
 		return nil, fault.Crossed(err, false)
 	}
-	// An agent or a relaying server of an earlier release cannot tell who uploaded the content.
-	if !readable && !stat.UploaderVerified && isOtherTeamsContent(ctx, st, digest) {
-		return nil, permissionDenied("node %s cannot confirm that you uploaded this content", node.Name).
-			Hint("ask an administrator to upgrade the agent on that node and every server, and then push again")
+	if !readable && !stat.UploaderVerified {
+		return nil, permissionDenied("node %s cannot confirm that you uploaded this content", node.Name).Hint("push the files again")
 	}
 	return stat, nil
-}
-
-// isOtherTeamsContent reports whether the state knows a digest only as content outside the caller's
-// queues. The digest must not belong to an artifact version that the caller may read.
-func isOtherTeamsContent(ctx context.Context, st *state.State, digest []byte) (known bool) {
-	for c := range st.Checkpoints() {
-		if !bytes.Equal(c.ManifestSha256, digest) && !bytes.Equal(c.Tree.GetOtherContent().GetManifestSha256(), digest) {
-			continue
-		}
-		if job := st.Job(c.JobId); job != nil && auth.FromContext(ctx).IsAllowed(access.UseData, state.JobQueue(job.Spec), "") {
-			return false
-		}
-		known = true
-	}
-	for v := range st.ArtifactVersions("") {
-		known = known || bytes.Equal(v.ManifestSha256, digest)
-	}
-	return known
 }

@@ -5,7 +5,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -33,10 +32,6 @@ func (s *clusterService) DeleteJobs(ctx context.Context, req *pb.DeleteJobsReque
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
 		return nil, err
-	}
-	if !st.Supports(stateversion.JobDeletion) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the cluster cannot delete jobs at state version %d", st.StateVersion()).
-			Hint("upgrade all servers first")
 	}
 	jobs := make([]*jobToDelete, len(req.JobIds))
 	ids := make([]string, len(jobs))

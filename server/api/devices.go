@@ -5,9 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -147,9 +144,6 @@ func validateMIGProfiles(profiles []string) error {
 func translateAgentError(node *pb.Node, err error) error {
 	if err == nil {
 		return nil
-	}
-	if status.Code(err) == codes.Unimplemented {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the agent on node %s is too old to support this operation", node.Name).Hint("upgrade llmos on that node")
 	}
 	err = fault.Crossed(err, true)
 	switch fault.Kind(err) {

@@ -6,7 +6,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -63,9 +62,7 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	}
 	record.ExpiresMs, record.Reusable, record.NodeQueues = record.CreatedMs+ttl.Milliseconds(), req.GetReusable(), req.GetNodeQueues()
 	st := s.b.LocalState()
-	if st.Supports(stateversion.Tenants) {
-		record.Creator = requestingUserID(ctx)
-	}
+	record.Creator = requestingUserID(ctx)
 	_, err = s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}})
 	if err != nil {
 		return nil, err

@@ -5,7 +5,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/removal"
@@ -35,15 +34,14 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 		return nil, err
 	}
 	// The state machine repeats this check when it applies the removal, because another copy can
-	// be lost in the meantime. Older state versions have only this check.
+	// be lost in the meantime.
 	last := st.LastCopies(node.Id)
 	f := state.LocalDataFault(node)
 	if last != nil {
 		f = state.LastCopiesFault(node, last)
 	}
 	rejected := f != nil && !req.GetForce()
-	remove := &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: node.Id,
-		KeepLastCopies: !req.GetForce() && st.Supports(stateversion.LastCopies)}}}
+	remove := &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: node.Id, KeepLastCopies: !req.GetForce()}}}
 	switch {
 	case req.GetRevoke() && rejected:
 		if _, err = commitAccessCommands(ctx, s.b, revocationCommands(ctx, st, node)); err == nil {

@@ -200,7 +200,7 @@ func (s *notifyService) TestDestination(ctx context.Context, req *pb.TestDestina
 // storePause stores the pause that a receiver has requested in response to a test message, if any.
 func (s *notifyService) storePause(ctx context.Context, st *state.State, d *pb.Destination, sendErr error) {
 	record := &pb.RecordDeliveries{User: d.User, Destination: d.Name}
-	notifier.RecordError(st, record, sendErr)
+	notifier.RecordError(record, sendErr)
 	if record.PauseMs > 0 {
 		// After an error, the receiver repeats its request in response to the next message.
 		_, _ = s.propose(ctx, &pb.Command{Op: &pb.Command_RecordDeliveries{RecordDeliveries: record}})

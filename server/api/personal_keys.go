@@ -5,7 +5,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -34,10 +33,6 @@ func authorizeNewKey(caller *auth.Principal, req *pb.CreateAccessKeyRequest) err
 // makeKeyPersonal ties a new key to the caller's login or attempt. A key without a queue gets the
 // queues whose services the caller may call.
 func makeKeyPersonal(ctx context.Context, st *state.State, key *pb.AccessKey) error {
-	if !st.Supports(stateversion.PersonalKeys) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "members and tasks cannot create API keys until the cluster upgrade is finished").
-			Hint("ask an operator for an API key, or ask an administrator to run: llmos upgrade finish")
-	}
 	caller := auth.FromContext(ctx)
 	key.Personal = &pb.PersonalKey{}
 	if caller.ActsForJob() {

@@ -6,7 +6,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -27,8 +26,13 @@ func (s *clusterService) SetPool(ctx context.Context, req *pb.SetPoolRequest) (*
 	if err := s.b.CheckPoolCommand(spec.DeleteCommand[0]); err != nil {
 		return nil, fault.From(err).At("delete_command", 0)
 	}
-	if err := s.checkHostsStayDeletable(req); err != nil {
-		return nil, err
+	if replace := req.ReplaceDelete; replace != nil {
+		if err := jobspec.ValidateDeleteCommand(replace.NewCommand); err != nil {
+			return nil, err
+		}
+		if err := s.b.CheckPoolCommand(replace.NewCommand[0]); err != nil {
+			return nil, fault.From(err).At("delete_command", 0)
+		}
 	}
 	commands := []*pb.Command{changePoolCommand(&pb.ChangePool{Change: &pb.ChangePool_Set{Set: spec}, ReplaceDelete: req.ReplaceDelete})}
 	if req.Removing {
@@ -45,27 +49,6 @@ func (s *clusterService) SetPool(ctx context.Context, req *pb.SetPoolRequest) (*
 	}
 	s.log.Info("pool set", "name", spec.Name, "user", callerUserID(ctx))
 	return &pb.SetPoolResponse{Index: results[0].Index}, nil
-}
-
-// checkHostsStayDeletable rejects a change that would leave the pool's hosts without a working delete
-// command. Before stateversion.PoolHostCommands, a new command applies to all hosts.
-func (s *clusterService) checkHostsStayDeletable(req *pb.SetPoolRequest) error {
-	if replace := req.ReplaceDelete; replace != nil {
-		if err := jobspec.ValidateDeleteCommand(replace.NewCommand); err != nil {
-			return err
-		}
-		if err := s.b.CheckPoolCommand(replace.NewCommand[0]); err != nil {
-			return fault.From(err).At("delete_command", 0)
-		}
-	}
-	st := s.b.LocalState()
-	old := st.Pool(req.Pool.Name).GetSpec()
-	hosts := slices.Collect(st.PoolHosts(req.Pool.Name))
-	if st.Supports(stateversion.PoolHostCommands) || len(hosts) == 0 || slices.Equal(old.DeleteCommand, req.Pool.DeleteCommand) {
-		return nil
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "pool %s has hosts, and the cluster's state version cannot keep their delete command", old.Name).
-		Hint("upgrade every server, then run: llmos upgrade finish")
 }
 
 func changePoolCommand(c *pb.ChangePool) *pb.Command {

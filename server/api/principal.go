@@ -7,7 +7,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -31,7 +30,7 @@ func (i *authInterceptor) attachPrincipal(ctx context.Context, method string, c 
 	if err != nil {
 		return ctx, err
 	}
-	if i.onUnregisteredUser != nil && c.task == "" && principal.IsUnregistered() && i.b.LocalState().Supports(stateversion.Access) {
+	if i.onUnregisteredUser != nil && c.task == "" && principal.IsUnregistered() {
 		if _, known := i.backfilled.LoadOrStore(c.caller.MemberID, true); !known {
 			go i.onUnregisteredUser(c)
 		}

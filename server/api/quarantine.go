@@ -7,9 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -58,8 +55,5 @@ func (s *recoveryService) queryQuarantine(ctx context.Context, n *pb.Node) ([]*p
 		return nil, err
 	}
 	resp, err := pb.NewAgentServiceClient(conn).ListQuarantine(ctx, &pb.ListQuarantineRequest{})
-	if status.Code(err) == codes.Unimplemented { // an agent of an earlier release has no quarantine
-		return nil, nil
-	}
 	return resp.GetContents(), err
 }

@@ -36,32 +36,3 @@ func TestRequestRepeatsIfItsSpecOrOneDigestMatches(t *testing.T) {
 		t.Errorf("a short digest returned %v, want an invalid request", err)
 	}
 }
-
-func TestTaskRetryMatchesKeyWithoutSuffix(t *testing.T) {
-	r := newFakeCluster(t)
-	server := r.startServer("s-000000000001")
-	r.createQueuesUsersAndJobs()
-	task := firstTaskOfAttempt(r.startJobWithPermissions("line", "member", "submit"), 1)
-	c := pb.NewTaskServiceClient(r.dialAs(server, roleAgent, "n-1"))
-	submit := func(key string, digests ...[]byte) string {
-		t.Helper()
-		resp, err := c.SubmitForTask(testContext(t), &pb.SubmitForTaskRequest{Task: task, RequestId: key, RequestDigests: digests, File: []byte("command: step\nname: " + key[:1])})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !resp.RepeatedRequest { // release the name
-			r.mustApply(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: resp.JobId}}})
-		}
-		return resp.JobId
-	}
-	digest := make([]byte, sha256.Size)
-	if first, retry := submit("a"), submit("a.0", digest); retry != first {
-		t.Errorf("the retry of a request of state version 9 returned %s, want %s", retry, first)
-	}
-	if first, other := submit("b.0", digest), submit("b.0.0", digest); other == first {
-		t.Errorf("the CLI's request IDs b and b.0 both returned %s", first)
-	}
-	if first, other := submit("c"), submit("c.0"); other == first {
-		t.Errorf("the HTTP keys c and c.0 both returned %s", first)
-	}
-}

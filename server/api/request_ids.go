@@ -25,22 +25,6 @@ func taskScopedRequestID(job, key string) string {
 	return state.TaskRequestID(job, hex.EncodeToString(sum[:requestIDHashBytes]))
 }
 
-// taskCLIRequestID is like taskScopedRequestID, for a request of the CLI. In a task, the CLI appends
-// ".0" to the request ID of its first job. Up to state version 9, the CLI omitted that suffix with
-// --follow, --again and --continue. Such a record has no client digests, and keeps its key.
-func taskCLIRequestID(st *state.State, job, key string) string {
-	scoped := taskScopedRequestID(job, key)
-	base, isFirstJob := strings.CutSuffix(key, ".0")
-	if !isFirstJob || st.RequestRecord(scoped) != nil {
-		return scoped
-	}
-	earlier := st.RequestRecord(taskScopedRequestID(job, base))
-	if len(earlier.GetSpecSha256()) == sha256.Size {
-		return earlier.RequestId
-	}
-	return scoped
-}
-
 // userRequestID moves a user's request ID out of the namespaces that may belong to others.
 func userRequestID(user, key string) string {
 	if state.IsTaskRequestID(key) || strings.HasPrefix(key, state.UserRequestPrefix) {
@@ -79,7 +63,7 @@ func findCallerRequest(ctx context.Context, st *state.State, key string) *pb.Req
 	}
 	p := auth.FromContext(ctx)
 	if p.ActsForJob() {
-		return st.RequestRecord(taskCLIRequestID(st, st.Task(p.TaskID()).GetJobId(), key))
+		return st.RequestRecord(taskScopedRequestID(st.Task(p.TaskID()).GetJobId(), key))
 	}
 	_, seen := state.FindUserRequest(st, p.UserID(), userRequestID(p.UserID(), key))
 	return seen

@@ -10,7 +10,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -93,9 +92,6 @@ func findEnvironment(user *access.User, st *state.State, queue string, req *pb.R
 	for v := range st.ArtifactVersions(req.Artifact.Name) {
 		isOwn := v.Origin.GetQueue() == queue && access.HasSameRights(v.Origin.Limit, user.Limit()) &&
 			(req.UnixUser == "" || state.IsSameAccount(v.Origin.UnixUser, req.UnixUser))
-		if !st.Supports(stateversion.Origins) { // origins are not recorded yet
-			isOwn = st.Artifact(v.Artifact).Queue == queue
-		}
 		if isOwn && v.User == user.ID && v.JobId != "" && len(v.NodeIds) > 0 {
 			resp.Artifact, resp.BuildInputs = exactRef(v), v.BuildInputs
 		}

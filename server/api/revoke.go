@@ -5,7 +5,6 @@ import (
 	"context"
 
 	"llmos/fsm/access"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -33,7 +32,6 @@ func (s *accessService) RevokeAccess(ctx context.Context, req *pb.RevokeAccessRe
 	requested := map[access.RevokeOption]bool{access.RevokeJobs: req.StopJobs, access.RevokeCreated: req.RevokeCreated}
 	reason := "the access of " + user.Name + " was revoked"
 	var cleanup []*pb.Command
-	hasServiceKey := false
 	for d := range access.Delegates(st, max(st.TimeMS(), s.b.Now().UnixMilli()), access.DelegateKinds...) {
 		isCallersLogin := d.Credential != nil && d.ID == auth.FromContext(ctx).MemberID()
 		if d.User != user.Id || isCallersLogin {
@@ -44,14 +42,9 @@ func (s *accessService) RevokeAccess(ctx context.Context, req *pb.RevokeAccessRe
 		if ends {
 			cleanup = append(cleanup, d.EndCommand(requestingUserID(ctx), reason))
 		}
-		hasServiceKey = hasServiceKey || d.Kind == access.ServiceKey
 	}
 	if err := s.proposeCleanup(ctx, user.Name, cleanup); err != nil {
 		return nil, err
-	}
-	if hasServiceKey && req.RevokeCreated && !req.StopJobs && !st.Supports(stateversion.ServiceKeyRevocation) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s, but the service keys of their jobs cannot be revoked until the cluster upgrade is finished", reason).
-			Hint("add --stop-jobs, or first run: llmos upgrade finish")
 	}
 	return resp, nil
 }

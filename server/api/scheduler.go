@@ -190,7 +190,7 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 			return nil, err
 		}
 	}
-	completeRoles(st, req.Spec)
+	completeRoles(req.Spec)
 	spec := replicaAsBatchSpec(req.GetSpec())
 	plan, err := s.b.DryRunJob(ctx, spec, callerUserID(ctx), updatedServiceID(st, req.Spec))
 	if err == nil && !plan.GetStartsNow() && plan.GetExplanation() != nil {

@@ -11,7 +11,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -143,10 +142,6 @@ func (s *secretService) authorizePersonalSecret(ctx context.Context, name string
 	st, err := s.server.ConsistentState(ctx)
 	if err != nil {
 		return err
-	}
-	if !st.Supports(stateversion.PersonalSecrets) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the cluster's state version does not support personal secrets yet").
-			Hint("upgrade every server, then run: llmos upgrade finish")
 	}
 	caller := auth.FromContext(ctx)
 	old := st.Secret(state.PersonalScope(caller.UserID()), name)

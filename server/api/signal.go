@@ -7,9 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -89,9 +86,6 @@ func signalTask(ctx context.Context, c Backend, node *pb.Node, req *pb.SignalTas
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
 	resp, err := pb.NewAgentServiceClient(conn).SignalTask(ctx, req)
-	if status.Code(err) == codes.Unimplemented {
-		return 0, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the llmos version on node %s is too old to deliver signals", node.GetName())
-	}
 	return resp.GetProcesses(), fault.Crossed(err, true)
 }
 

@@ -6,7 +6,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -91,8 +90,6 @@ func findStored(ctx context.Context, agent pb.AgentServiceClient, req *pb.FindSt
 	if err != nil {
 		return nil, err
 	}
-	// A tree cannot be restored without its description. The description stays, so that a cluster
-	// without trees rejects the job.
-	compat.ClearNewerFields(stored, max(stateVersion, stateversion.CheckpointTrees))
+	compat.ClearNewerFields(stored, stateVersion)
 	return stored, nil
 }

@@ -18,8 +18,8 @@ func (storedTreeAgent) FindStored(context.Context, *pb.FindStoredRequest, ...grp
 	return &pb.StoredVersion{Parts: []*pb.StoredPart{{Tree: tree}}}, nil
 }
 
-func TestFindStoredClearsNewerFieldsButKeepsTree(t *testing.T) {
-	for _, version := range []uint32{7, 8, 9} {
+func TestFindStoredClearsNewerFields(t *testing.T) {
+	for _, version := range []uint32{8, 9} {
 		stored, err := findStored(t.Context(), storedTreeAgent{}, nil, version)
 		if err != nil {
 			t.Fatal(err)

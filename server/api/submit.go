@@ -11,7 +11,6 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/admission"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -48,32 +47,12 @@ func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 	return jobspec.CheckSeparateCheckpointDirs(spec)
 }
 
-// checkFrameworkVersion rejects a framework that a server of an earlier release could not dispatch.
-// The Raft log's version filter detects only new fields, not new enum values. The fields that hold
-// inner jobs are as new as the framework, so the filter rejects those jobs.
-func checkFrameworkVersion(st *state.State, spec *pb.JobSpec) error {
-	if !usesRay(spec) || st.Supports(stateversion.Ray) {
-		return nil
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "framework: ray requires state version %d, but this cluster is at state version %d", stateversion.Ray, st.Cluster().GetStateVersion()).
-		Hint("upgrade every server, then run: llmos upgrade finish")
-}
-
-// usesRay reports whether the job or one of its roles sets framework: ray.
-func usesRay(spec *pb.JobSpec) bool {
-	return spec.GetFramework() == pb.Framework_FRAMEWORK_RAY ||
-		slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.GetFramework() == pb.Framework_FRAMEWORK_RAY })
-}
-
-// completeRoles marks the roles that do not train, if the cluster can store the marks, and adds the
-// ports for the job's services. It can reorder the roles, so it must follow the checks whose errors
-// name a role by its index.
-func completeRoles(st *state.State, spec *pb.JobSpec) {
-	if st.Supports(stateversion.AuxiliaryRoles) {
-		jobspec.SeparateAuxiliaryRoles(spec)
-		for _, inner := range subjobs.All(spec) {
-			jobspec.SeparateAuxiliaryRoles(inner)
-		}
+// completeRoles marks the roles that do not train, and adds the ports for the job's services.
+// It can reorder the roles, so it must follow the checks whose errors name a role by its index.
+func completeRoles(spec *pb.JobSpec) {
+	jobspec.SeparateAuxiliaryRoles(spec)
+	for _, inner := range subjobs.All(spec) {
+		jobspec.SeparateAuxiliaryRoles(inner)
 	}
 	jobspec.AddServicePorts(spec)
 }
@@ -82,9 +61,6 @@ func completeRoles(st *state.State, spec *pb.JobSpec) {
 // depend on the caller or on the nodes. It does the same for the jobs that are defined inside spec.
 func (s *clusterService) completeSpec(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
 	if err := s.authorizeSubmit(ctx, st, spec, update); err != nil {
-		return err
-	}
-	if err := checkFrameworkVersion(st, spec); err != nil {
 		return err
 	}
 	if err := setAccounts(ctx, st, spec, update); err != nil {
@@ -202,18 +178,12 @@ func (s *clusterService) buildSubmitCommand(ctx context.Context, st *state.State
 	if key == "" {
 		key = newID()
 	}
-	completeRoles(st, req.Spec)
+	completeRoles(req.Spec)
 	completeUmasks(st, req.Spec, req.GetUpdate())
 	submit := &pb.SubmitJob{RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit()}
-	if st.Supports(stateversion.Admission) {
-		submit.TaskId = p.TaskID()
-	}
-	if st.Supports(stateversion.FewerReplicas) {
-		submit.AllowFewerReplicas = allowsFewerReplicas(req)
-	}
-	if st.Supports(stateversion.RequestDigests) {
-		submit.RequestDigests = req.RequestDigests
-	}
+	submit.TaskId = p.TaskID()
+	submit.AllowFewerReplicas = allowsFewerReplicas(req)
+	submit.RequestDigests = req.RequestDigests
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: submit}}, nil
 }
 

@@ -130,7 +130,7 @@ func confineTaskSubmissions(ctx context.Context, b Backend, reqs ...*pb.SubmitJo
 			return err
 		}
 		if len(req.RequestDigests) > 0 && req.RequestId != "" { // the CLI sends digests
-			req.RequestId = taskCLIRequestID(st, a.job.Id, req.RequestId)
+			req.RequestId = taskScopedRequestID(a.job.Id, req.RequestId)
 		} else {
 			req.RequestId = taskScopedRequestID(a.job.Id, cmp.Or(req.RequestId, b.NewRequestID()))
 		}

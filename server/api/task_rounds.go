@@ -6,7 +6,6 @@ import (
 
 	"llmos/fsm/rounds"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -83,12 +82,7 @@ func (s *taskService) findSiteTask(ctx context.Context, of *pb.Attempted) (calli
 	if err != nil {
 		return callingTask{}, err
 	}
-	caller, err := findCallingTask(st, auth.FromContext(ctx).MemberID(), of)
-	if err == nil && !st.Supports(stateversion.SiteRuns) {
-		err = fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the cluster's state version does not support training across sites yet").
-			Hint("upgrade every server")
-	}
-	return caller, err
+	return findCallingTask(st, auth.FromContext(ctx).MemberID(), of)
 }
 
 func describeRounds(st *state.State, job *pb.Job) *pb.RoundsResponse {

@@ -8,7 +8,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -27,9 +26,8 @@ const notUploadedMessage = "node gpu-2 has no recent upload of this content from
 // startContentAgent serves a real content store as the node n-2.
 type contentAgent struct {
 	pb.UnimplementedAgentServiceServer
-	service  *content.Service
-	dir      string
-	oldAgent atomic.Bool // if set, drop the fields that an earlier release does not have
+	service *content.Service
+	dir     string
 }
 
 func (t *teamCluster) startContentAgent() *contentAgent {
@@ -56,9 +54,6 @@ func (a *contentAgent) SendContent(stream grpc.BidiStreamingServer[pb.SendConten
 }
 
 func (a *contentAgent) StatContent(ctx context.Context, req *pb.StatContentRequest) (*pb.ContentStat, error) {
-	if a.oldAgent.Load() {
-		req.UploaderId = ""
-	}
 	return a.service.StatContent(ctx, req)
 }
 
@@ -208,22 +203,4 @@ func TestOnlyImporterCanPublishImportedContent(t *testing.T) {
 	c.mustSucceed(nil, err)
 	c.wantError(c.publishArtifact("rita", "copy", last.ManifestSha256), notFound, notUploadedMessage)
 	c.mustSucceed(nil, c.publishArtifact("bea", "model", last.ManifestSha256))
-}
-
-func TestArtifactCanBePublishedWithOlderAgent(t *testing.T) {
-	c := newTeamCluster(t)
-	agent := c.startContentAgent()
-	agent.oldAgent.Store(true)
-	digest := c.pushModel("bea", "secret", "a", 100)
-	c.wantError(c.publishArtifact("rita", "copy", digest), denied, "node gpu-2 cannot confirm that you uploaded this content")
-	c.mustSucceed(nil, c.publishArtifact("oscar", "copy", digest))
-
-	files, digest := c.writeLocalModel("b")
-	c.uploadFiles(c.ctx, c.clusterClient("bea"), files, 100)
-	job := c.mustSubmit("bea", teamJobSpec("train", "blue"))
-	c.startJob(job)
-	c.mustApply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-1",
-		Checkpoint: &pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 1, Name: "model", ManifestSha256: digest, SizeBytes: 100}}}})
-	c.wantError(c.publishArtifact("rita", "stolen", digest), denied, "cannot confirm")
-	c.mustSucceed(nil, c.publishArtifact("bea", "saved", digest))
 }

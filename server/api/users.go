@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"llmos/fsm/access"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -35,10 +34,7 @@ func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequ
 	}
 	record.ExpiresMs = record.CreatedMs + ttl.Milliseconds()
 	record.ExpireLogin = req.ExpireLogin
-	// Console links set a login duration, and must keep working until an upgrade is finished.
-	if b.LocalState().Supports(stateversion.Tenants) {
-		record.LoginTtlMs = req.LoginTtlMs
-	}
+	record.LoginTtlMs = req.LoginTtlMs
 	before := b.LocalState()
 	_, err = commitAccessCommands(ctx, b, accessChangeCommands(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{
 		Name: req.Person, Role: req.AccessRole, Queue: req.Queue, Token: record}}}))

@@ -7,7 +7,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -194,10 +193,6 @@ func (s *clusterService) RemoveVolume(ctx context.Context, req *pb.RemoveVolumeR
 }
 
 func (s *clusterService) changeVolume(ctx context.Context, change *pb.ChangeVolume) (*pb.Result, error) {
-	if !s.b.LocalState().Supports(stateversion.Volumes) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the cluster's state version does not support volumes yet").
-			Hint("upgrade every server, then run: llmos upgrade finish")
-	}
 	change.User = callerUserID(ctx)
 	return s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_ChangeVolume{ChangeVolume: change}})
 }

@@ -18,8 +18,8 @@ import (
 // no changes.
 
 // PrependToSnapshot returns a reader for the archive up to index followed by the snapshot, and the
-// total size. An empty archive is omitted, because older servers cannot read the prefix. cleanup
-// removes the temporary file created in dir.
+// total size. An empty archive is omitted.
+// cleanup removes the temporary file created in dir.
 func PrependToSnapshot(a *Archive, dir string, index uint64, snapshot io.Reader, size int64) (r io.Reader, totalSize int64, cleanup func() error, err error) {
 	h, err := a.Header()
 	if err != nil || h.Jobs == 0 {

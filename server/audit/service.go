@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -126,16 +124,9 @@ func (s *auditService) queryPeer(ctx context.Context, id string, req *pb.ListAud
 			Method: req.GetMethod(), Job: req.GetJob(), Limit: int32(limit), Local: true})
 	}
 	if err != nil {
-		return ServerReply{Server: id, UnreachableReason: describePeerError(err)}
+		return ServerReply{Server: id, UnreachableReason: fault.From(err).Fault.Message}
 	}
 	return r
-}
-
-func describePeerError(err error) string {
-	if status.Code(err) == codes.Unimplemented {
-		return "the server's llmos version does not support the audit log"
-	}
-	return fault.From(err).Fault.Message
 }
 
 func receiveReply(ctx context.Context, id string, client pb.AuditServiceClient, req *pb.ListAuditRequest) (ServerReply, error) {

@@ -8,8 +8,6 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
-	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -65,16 +63,11 @@ func CallerAddr(ctx context.Context) string {
 
 // ProposingServer is the server that proposes a command.
 type ProposingServer interface {
-	LocalState() *state.State
 	ServerID() string
 }
 
-// SetCommandCaller records the caller of the RPC in cmd. It does nothing below state version
-// stateversion.Access, because some servers may not support the field.
+// SetCommandCaller records the caller of the RPC in cmd.
 func SetCommandCaller(ctx context.Context, cmd *pb.Command, who transport.Identity, at ProposingServer) {
-	if !at.LocalState().Supports(stateversion.Access) {
-		return
-	}
 	serverID := at.ServerID()
 	address, forwarded := forwardedCallerAddr(ctx)
 	if !forwarded {

@@ -39,8 +39,8 @@ func PreferOwnJob(ctx context.Context, st *state.State, ref string, filter func(
 
 // CheckJobReference checks a job name in a field of a job that the caller submits to queue. The
 // name is ambiguous if the state machine would select another user's job although the caller has a
-// job with that name. That happens if the caller's job is archived, or before
-// stateversion.OwnJobNames. If the caller has no such job, the caller gets a notice.
+// job with that name. That happens if the caller's job is archived.
+// If the caller has no such job, the caller gets a notice.
 func CheckJobReference(ctx context.Context, st *state.State, ref, queue string) error {
 	selected := FindReferencedJob(ctx, st, ref, queue)
 	search := jobSearch{caller: FromContext(ctx), st: st, filter: JobVisibilityFilter(ctx)}

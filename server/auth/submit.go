@@ -1,13 +1,10 @@
 package auth
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -47,7 +44,7 @@ func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, upd
 		}
 		return err
 	}
-	if err := cmp.Or(checkReferencedJobsVisible(ctx, st, spec), authorizeInputsAndOutputs(ctx, st, spec)); err != nil {
+	if err := authorizeInputsAndOutputs(ctx, st, spec); err != nil {
 		return err
 	}
 	job := st.UnfinishedJobByName(queue, spec.GetName())
@@ -66,27 +63,4 @@ func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, upd
 func FindReferencedJob(ctx context.Context, st *state.State, idOrName, queue string) *pb.Job {
 	p := FromContext(ctx)
 	return access.FindReferencedJob(st, idOrName, queue, p.UserID(), p.UserRecord)
-}
-
-// checkReferencedJobsVisible rejects a job that depends on or resumes from a job that the caller
-// may not see. The error matches the state machine's error for a missing job. From
-// stateversion.Tenants, the state machine itself skips hidden jobs.
-func checkReferencedJobsVisible(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
-	if st.Supports(stateversion.Tenants) {
-		return nil
-	}
-	isHidden := func(name string) bool {
-		job := st.FindJob(name)
-		return job != nil && !FromContext(ctx).isAllowedOnJob(access.ViewJobs, job)
-	}
-	for i, d := range spec.GetAfter() {
-		if isHidden(d.Job) {
-			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", d.Job).
-				Hint("submit that job first; to list the jobs, run: llmos ps --all").At(fmt.Sprintf("after[%d].job", i), 0)
-		}
-	}
-	if r := spec.GetResume(); r != nil && isHidden(r.Job) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to resume from", r.Job).Hint("to list the jobs, run: llmos ps --all").At("resume", 0)
-	}
-	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -27,11 +26,6 @@ type ServerVersion struct {
 	Held            bool          // the server has an upgrade hold
 }
 
-// effectiveMaxStateVersion returns the newest state version that the server's binary supports.
-func (s ServerVersion) effectiveMaxStateVersion() uint32 {
-	return max(s.MaxStateVersion, stateversion.FirstRelease)
-}
-
 // PlanUpgrade returns the status of the upgrade. current is the cluster's state version, and newest
 // is the newest version that the leader supports. Each server measures SupportedFor with its own
 // clock and the shortest duration counts, so one fast clock cannot shorten the rollback period.
@@ -43,7 +37,7 @@ func PlanUpgrade(current, newest uint32, servers []ServerVersion, agents Agents)
 	since := AutoUpgradeDelay
 	for _, s := range servers {
 		u.Held = u.Held || s.Held
-		u.StateVersionNext = min(u.StateVersionNext, s.effectiveMaxStateVersion())
+		u.StateVersionNext = min(u.StateVersionNext, s.MaxStateVersion)
 		since = min(since, s.SupportedFor)
 	}
 	u.StateVersionNext = max(u.StateVersionNext, current)
@@ -72,8 +66,8 @@ func upgradeBlocker(current uint32, servers []ServerVersion) string {
 		}
 	}
 	for _, s := range servers {
-		if s.effectiveMaxStateVersion() <= current {
-			return fmt.Sprintf("server %s at %s runs llmos %s, which supports only state versions up to %d", s.ID, s.Addr, s.BinaryVersion, s.effectiveMaxStateVersion())
+		if s.MaxStateVersion <= current {
+			return fmt.Sprintf("server %s at %s runs llmos %s, which supports only state versions up to %d", s.ID, s.Addr, s.BinaryVersion, s.MaxStateVersion)
 		}
 	}
 	return ""

@@ -32,7 +32,7 @@ func TestUpgradePlanWaitsUntilAllServersSupportNewVersion(t *testing.T) {
 		{"a day from the last one on", 5, 6, server("c", func(s *ServerVersion) { s.SupportedFor = time.Hour }), 6, 23 * time.Hour, false, ""},
 		{"one clock a year ahead", 5, 6, server("c", func(s *ServerVersion) { s.SupportedFor = 365 * 24 * time.Hour }), 6, 0, false, ""},
 		{"held", 5, 6, server("c", func(s *ServerVersion) { s.Held = true }), 6, -1, true, ""},
-		{"one of the release before", 5, 6, server("c", func(s *ServerVersion) { s.BinaryVersion, s.MaxStateVersion = "1.0", 0 }), 5, -1, false,
+		{"one of the release before", 5, 6, server("c", func(s *ServerVersion) { s.BinaryVersion, s.MaxStateVersion = "1.0", 5 }), 5, -1, false,
 			"server c at c:7300 runs llmos 1.0, which supports only state versions up to 5"},
 		{"one is away", 5, 6, server("c", func(s *ServerVersion) { s.Reachable = false }), 5, -1, false,
 			"server c at c:7300 is unreachable and may run an older llmos version"},

@@ -363,8 +363,16 @@ func (n *Node) TransferLeadership(id string) error {
 	return n.raft.LeadershipTransferToServer(raft.ServerID(id), "").Error() // the transport resolves the address
 }
 
-// Snapshot takes a snapshot and waits for completion.
-func (n *Node) Snapshot() error { return n.raft.Snapshot().Error() }
+// Snapshot takes a snapshot, unless the latest snapshot is current, and waits for completion.
+func (n *Node) Snapshot() error {
+	if n.raft.Stats()["last_snapshot_index"] == strconv.FormatUint(n.raft.AppliedIndex(), 10) {
+		return nil
+	}
+	if err := n.raft.Snapshot().Error(); !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		return err
+	}
+	return nil
+}
 
 // DiskError returns the first failed write to any of the node's stores, or nil.
 func (n *Node) DiskError() error { return n.writeGuard.Err() }

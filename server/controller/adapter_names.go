@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -29,9 +28,6 @@ const (
 
 // queueAdapterChanges keeps the latest change for each known service.
 func (c *Controller) queueAdapterChanges(changes []*pb.ChangeAdapterNames) {
-	if !c.st.Supports(stateversion.AdapterNames) {
-		return
-	}
 	for _, change := range changes {
 		if c.services.byID[change.JobId] != nil {
 			c.adapterNames.changes[change.JobId] = change

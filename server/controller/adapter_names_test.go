@@ -50,12 +50,3 @@ func TestAdapterChangesAreRateLimitedPerService(t *testing.T) {
 		t.Errorf("after a later report, the service has %d names, want 11", got)
 	}
 }
-
-func TestAdapterChangesAreNotProposedBeforeStateVersion8(t *testing.T) {
-	r := newControllerAtVersion(t, 7)
-	r.addServices("chat")
-	before := r.index
-	if r.reportAdapterAndCountNames("chat-1", "sql"); r.index != before {
-		t.Errorf("the report adds %d log entries, want none", r.index-before)
-	}
-}

@@ -50,3 +50,19 @@ func TestJobThatNeedsAnOutdatedNodeNamesTheUpgrade(t *testing.T) {
 		t.Errorf("the explanation is %q, want %q", got, want)
 	}
 }
+
+func TestAgentBeforePreviousReleaseStartsNoPlacedTask(t *testing.T) {
+	r := newTestController(t)
+	r.runCommands("hello n-a/1", "settle", "submit placed", "settle", "lead")
+	r.collectMessages()
+	r.openSession([]string{"n-a/2", "protocol=2"})
+	var desired []pb.TaskDesired
+	for _, m := range r.collectMessages() {
+		for _, a := range m.Message.GetDesired().GetAssignments() {
+			desired = append(desired, a.Task.Desired)
+		}
+	}
+	if len(desired) != 1 || desired[0] != pb.TaskDesired_TASK_DESIRED_STOP {
+		t.Errorf("the agent got assignments with the desired states %v, want one that stops the task", desired)
+	}
+}

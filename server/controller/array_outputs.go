@@ -97,13 +97,3 @@ func (in arrayInputs) isLarge() bool {
 func (c *Controller) removeExpiredArrayInputs() {
 	maps.DeleteFunc(c.arrayInputs, func(_ string, in arrayInputs) bool { return c.now >= in.expiresAt })
 }
-
-// refuseArrayInputs makes the task fail on an agent of an earlier release, which would stage only one index.
-func refuseArrayInputs(a *pb.Assignment) {
-	for _, in := range a.Inputs {
-		if in.Layout != pb.InputLayout_INPUT_LAYOUT_UNSPECIFIED {
-			in.Name += " (the output of a job array; upgrade the agent of this node)"
-			in.Content = nil
-		}
-	}
-}

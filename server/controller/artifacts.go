@@ -5,14 +5,13 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/server/scheduler"
 )
 
 // taskInputs returns the input artifacts of a task, each with the nodes that can serve the content.
-// It omits stored wheels that no node can serve, because an agent of an earlier release would fail the task.
+// It omits stored wheels that no node can serve, because the build can compile them again.
 func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb.AssignedInput) {
 	for i, role := range j.GetSpec().GetRoles() {
 		if role.Name != t.Role {
@@ -26,7 +25,7 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 			}
 			assigned.Content = c.planner.VersionHolding(ref, t.NodeId)
 			isAvailable := assigned.Content.Held || len(assigned.Content.Sources) > 0
-			if !isAvailable && in.Path == taskconventions.WheelsDir && c.st.Supports(stateversion.StoredWheels) {
+			if !isAvailable && in.Path == taskconventions.WheelsDir {
 				continue
 			}
 			out = append(out, assigned)
@@ -42,10 +41,7 @@ func inputName(ref *pb.ArtifactRef) string {
 // taskOutputs returns the outputs that a task must publish on success, with the artifact names that
 // the state machine expects.
 func (c *Controller) taskOutputs(t *pb.Task, job *pb.Job, role *pb.RoleSpec) (out []*pb.OutputSpec) {
-	index := int32(state.NoArrayIndex)
-	if c.st.Supports(stateversion.ArrayIndices) {
-		index = job.GetArrayIndex()
-	}
+	index := job.GetArrayIndex()
 	for _, o := range role.GetOutputs() {
 		if t.Index == 0 || o.Ranks == pb.OutputRanks_OUTPUT_RANKS_EACH {
 			out = append(out, &pb.OutputSpec{Artifact: state.OutputArtifactName(o, index, t.Index), Path: o.Path, Tag: o.Tag, Completes: o.Completes})

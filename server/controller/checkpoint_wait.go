@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 )
@@ -120,7 +119,7 @@ func hasLostResumePoint(j *pb.Job) bool {
 // jobs and renting pool hosts. The nodes of a restored cluster can still report a copy.
 func (t *timerScan) checkResumePoint(j *pb.Job) {
 	st := t.c.st
-	if !hasLostResumePoint(j) || !st.Supports(stateversion.LostResume) || st.Cluster().GetPaused() || !t.isDue(t.nowMS) {
+	if !hasLostResumePoint(j) || st.Cluster().GetPaused() || !t.isDue(t.nowMS) {
 		return
 	}
 	reason := fmt.Sprintf("the checkpoint of job %s at step %d is lost or unusable", j.Spec.Resume.Job, j.Spec.Resume.Step)

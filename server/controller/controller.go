@@ -119,7 +119,6 @@ type Controller struct {
 	lastProposalID  uint64
 	prover          *replication.Prover
 	planner         *replication.Planner // at the same state as view
-	jobDirs         jobDirSupport
 
 	view               *schedulerView
 	sessions           map[string]*session // by node ID

@@ -10,7 +10,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
@@ -339,6 +338,9 @@ func (c *Controller) desiredTaskState(t *pb.Task) pb.TaskDesired {
 	if t.State == pb.TaskState_TASK_STATE_LOST {
 		return pb.TaskDesired_TASK_DESIRED_STOP
 	}
+	if s := c.sessions[t.NodeId]; t.State == pb.TaskState_TASK_STATE_ASSIGNED && s != nil && !compat.IsSupported(s.agentProtocol) {
+		return pb.TaskDesired_TASK_DESIRED_STOP // the task was placed before an upgrade, and its agent could misread the assignment
+	}
 	if c.draining.shouldDelayStop(c.st, c.services.traffic, t, c.now) {
 		return pb.TaskDesired_TASK_DESIRED_RUN
 	}
@@ -370,7 +372,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.ArrayIndex, a.ArrayCount, a.ArrayMin, a.ArrayMax = j.ArrayIndex, int32(allIndices.Count()), allIndices.Min(), allIndices.Max()
 		}
 		a.Role = taskRole(j, t)
-		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray(), s.inventory)
+		assignParameters(a, c.st.Job(j.Parent).GetSpec().GetArray())
 		a.Framework, a.Group = roleFramework(j.GetSpec(), a.Role), rankGroup(c.st, j.GetSpec(), a)
 		a.Slurm = j.GetSpec().GetSlurm() != nil
 		a.LostAfterMs = j.GetSpec().GetLostAfterMs()
@@ -384,14 +386,14 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network = rules.Network
 		a.IsolatedQueue = schedulerinput.IsolatedQueue(rules, state.JobQueue(j.GetSpec()), a.Role, c.st.Node(t.NodeId))
-		a.PeerHosts = c.peerHosts(s, j)
+		a.PeerHosts = c.peerHosts(j)
 		k.sentPeerHosts = a.PeerHosts.GetHosts()
 		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())
 		if a.Checkpoint != nil {
 			a.CheckpointProof = c.prover.TaskProof(t.JobId, t.Epoch, t.Rank, t.NodeId)
 		}
-		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Supports(stateversion.Revisions)
-		a.RestoredSaves = a.Checkpoint != nil && c.st.Supports(stateversion.RestoredSaves)
+		a.CheckpointRevisions = a.Checkpoint != nil
+		a.RestoredSaves = a.Checkpoint != nil
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
 		a.Guard = c.replicaGuard(t, j, a.Role)
@@ -408,8 +410,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		c.assignOutputMerge(k, a, j)
 		a.Volumes = c.assignedVolumes(t, a.Role)
 		c.assignWrittenFiles(a, j)
-		a.AutoMetrics = autoMetricsMode(c.st, j.GetSpec())
-		a.NestsJobDir = c.jobDirs.canNest(c.st)
+		a.AutoMetrics = autoMetricsMode(j.GetSpec())
+		a.NestsJobDir = true
 		gang := c.findGang(j, t, a.Network)
 		c.assignResume(a, gang)
 		k.needs, k.gangNeeds = stored.Needs(a), gang.needs

@@ -9,8 +9,11 @@ import (
 
 	"google.golang.org/protobuf/encoding/prototext"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
+	"llmos/transport/sessionmsg"
 )
 
 func (r *testController) formatEffect(effect controller.Effect) string {
@@ -22,7 +25,7 @@ func (r *testController) formatEffect(effect controller.Effect) string {
 		}
 		return fmt.Sprintf("propose %d: %s\n", e.ID, strings.Join(parts, "; "))
 	case controller.SendMessage:
-		return fmt.Sprintf("send %s/%d: %s\n", e.NodeID, e.Session, formatMessage(e.Message))
+		return fmt.Sprintf("send %s/%d: %s\n", e.NodeID, e.Session, formatMessage(r.withCompleteHoldings(e)))
 	case controller.SendRoute:
 		return formatRoute(e)
 	case controller.CloseSession:
@@ -261,4 +264,16 @@ func formatForecast(f *pb.Forecast) string {
 			s.Significant, last.Mean/(1<<20), last.Low/(1<<20), last.High/(1<<20), s.Request/(1<<20))
 	}
 	return text
+}
+
+// withCompleteHoldings returns a message as the agent sees it after applying a partial list of holdings.
+func (r *testController) withCompleteHoldings(e controller.SendMessage) *pb.ServerMessage {
+	if e.Message.GetDesired() == nil {
+		return e.Message
+	}
+	if r.joiners[e.NodeID] == nil {
+		r.joiners[e.NodeID] = &sessionmsg.DesiredJoiner{}
+	}
+	desired := r.joiners[e.NodeID].Add(proto.CloneOf(e.Message.GetDesired()))
+	return &pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: desired}}
 }

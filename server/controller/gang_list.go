@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/proto/compat"
 	"llmos/proto/ganglist"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
@@ -114,10 +113,7 @@ func (cache gangCache) removeExpired(st *state.State, now time.Duration) {
 
 // assignGangList adds the gang's list to an assignment, or a reference to the list.
 func (c *Controller) assignGangList(s *session, a *pb.Assignment, gang *gangInfo) {
-	if !s.acceptsGangLists() {
-		refuseArrayInputs(a)
-	}
-	if !gang.isLarge || !s.acceptsGangLists() || ganglist.IsEmpty(gang.list) {
+	if !gang.isLarge || ganglist.IsEmpty(gang.list) {
 		ganglist.Expand(a, gang.list)
 		return
 	}
@@ -130,8 +126,6 @@ func (c *Controller) assignGangList(s *session, a *pb.Assignment, gang *gangInfo
 	}
 	ganglist.Compact(a, gang.list, ref)
 }
-
-func (s *session) acceptsGangLists() bool { return s.agentProtocol >= compat.GangListProtocolVersion }
 
 // needsGangList reports whether the agent has yet to prepare a task.
 func (s *session) needsGangList(t *pb.Task) bool {
@@ -149,7 +143,7 @@ func (c *Controller) gangListRefs(gang *gangInfo) map[string]*pb.GangListRef {
 	listed := map[string]bool{}
 	for t := range c.st.JobTasks(gang.id.job, gang.id.epoch) {
 		s, n := c.sessions[t.NodeId], c.st.Node(t.NodeId)
-		if n == nil || listed[n.Id] || s != nil && (!s.acceptsGangLists() || !s.needsGangList(t)) {
+		if n == nil || listed[n.Id] || s != nil && !s.needsGangList(t) {
 			continue
 		}
 		listed[n.Id] = true

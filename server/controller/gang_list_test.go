@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
-	"llmos/proto/compat"
 	"llmos/proto/ganglist"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
@@ -31,12 +28,11 @@ func (r *testController) collectMessages() (messages []controller.SendMessage) {
 	return messages
 }
 
-// startTensorFlowGang starts one rank on each node, and returns the assignments by node ID. The
-// cluster has the last state version at which agents without gang lists get work.
-func startTensorFlowGang(t *testing.T, ranks int, protocol uint32) (*testController, map[string]*pb.Assignment) {
-	r := newControllerAtVersion(t, compat.Release(compat.GangListProtocolVersion-1))
+// startTensorFlowGang starts one rank on each node, and returns the assignments by node ID.
+func startTensorFlowGang(t *testing.T, ranks int) (*testController, map[string]*pb.Assignment) {
+	r := newTestController(t)
 	for i := range ranks {
-		r.openSession([]string{fmt.Sprintf("n-%03d/1", i), "cpu=1", fmt.Sprint("protocol=", protocol)})
+		r.openSession([]string{fmt.Sprintf("n-%03d/1", i), "cpu=1"})
 	}
 	r.collectMessages()
 	r.mustApply(submitCommand(t, []string{"train", fmt.Sprint("count=", ranks), fmt.Sprintf("framework=%d", pb.Framework_FRAMEWORK_TENSORFLOW)}))
@@ -61,10 +57,9 @@ func (r *testController) requestGangList(node string) (data []byte) {
 	return data
 }
 
-func TestAssignmentWithGangListEqualsAssignmentForOlderAgent(t *testing.T) {
+func TestNodesFetchTheGangListInATree(t *testing.T) {
 	const ranks = 40
-	_, complete := startTensorFlowGang(t, ranks, compat.GangListProtocolVersion-1)
-	r, compact := startTensorFlowGang(t, ranks, compat.ProtocolVersion)
+	r, compact := startTensorFlowGang(t, ranks)
 	data := r.requestGangList("n-000")
 	list, err := ganglist.Decode(data)
 	if err != nil {
@@ -86,14 +81,14 @@ func TestAssignmentWithGangListEqualsAssignmentForOlderAgent(t *testing.T) {
 		t.Errorf("the nodes fetch the list from %v, want one node from the leader and the others from three nodes", served)
 	}
 	for node, a := range compact {
-		if ganglist.Expand(a, list); len(a.Peers) != ranks || !proto.Equal(a, complete[node]) {
-			t.Errorf("the expanded assignment of %s is %v, want %v", node, a, complete[node])
+		if ganglist.Expand(a, list); len(a.Peers) != ranks || a.GangList != nil {
+			t.Errorf("the expanded assignment of %s is %v, want %d peers and no reference", node, a, ranks)
 		}
 	}
 }
 
 func TestLeaderSendsGangListOnceAndOnlyToTheGang(t *testing.T) {
-	r, _ := startTensorFlowGang(t, 20, compat.ProtocolVersion)
+	r, _ := startTensorFlowGang(t, 20)
 	r.openSession([]string{"n-other/1"})
 	r.collectMessages()
 	if r.requestGangList("n-other") != nil {

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
@@ -38,7 +37,7 @@ type taskGPUMeter struct {
 
 // record stores a reading of a task, and queues the reading if a charge is due.
 func (l *gpuMeterLoop) record(c *Controller, task *pb.Task, meter *pb.GpuMeter) {
-	if meter == nil || !c.st.Supports(stateversion.GPUUsage) {
+	if meter == nil {
 		return
 	}
 	intervalMS := c.cfg.GPUChargeInterval.Milliseconds()

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
 )
@@ -35,9 +34,7 @@ func (c *Controller) hookContext(s *session, t *pb.Task, j *pb.Job) *pb.HookCont
 	}
 	nodes := c.attemptNodeList(attemptID{t.JobId, t.Epoch})
 	h := &pb.HookContext{ClusterName: c.st.Cluster().GetName(), NodeList: nodes.folded, NodeCount: nodes.count, RestartCount: c.st.RestartCount(j)}
-	if c.st.Supports(stateversion.JobHookLimit) {
-		h.JobKey = state.HookJobKey(state.HookRoot(c.st.Job, j))
-	}
+	h.JobKey = state.HookJobKey(state.HookRoot(c.st.Job, j))
 	for _, f := range c.st.Node(t.NodeId).GetHookFailures() {
 		if f.OverLimit {
 			h.OverLimit = append(h.OverLimit, f.JobKey)

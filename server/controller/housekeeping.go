@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -148,13 +147,9 @@ func (c *Controller) waitsForEvaluations(j *pb.Job) bool {
 // which runs at least once per VerifyInterval on an active log.
 func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string) {
 	before := c.wallClockMS() - c.cfg.JobRetention.Milliseconds()
-	apart := c.st.Supports(stateversion.Archive)
 	capacity, arrayCapacity, newest := c.cfg.MaxRetainedJobs, c.cfg.MaxRetainedJobs, true
 	finished := slices.Collect(c.st.FinishedJobs())
-	var retained map[string]bool
-	if apart {
-		retained = c.findJobsWithResults(finished)
-	}
+	retained := c.findJobsWithResults(finished)
 	var expired []*pb.Job // newest first
 	oldestRetainedMS := int64(math.MaxInt64)
 	for _, j := range slices.Backward(finished) {
@@ -166,7 +161,7 @@ func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string)
 			oldestRetainedMS = j.FinishedMs
 			continue
 		case hasResults:
-		case apart && n > 1: // the newest array is kept regardless of its size
+		case n > 1: // the newest array is kept regardless of its size
 			arrayCapacity -= n
 			overLimit, newest = arrayCapacity < 0 && !newest, false
 		default:
@@ -215,11 +210,8 @@ func (c *Controller) findExpiredVersions() (refs []*pb.ArtifactRef) {
 func jobRecordCount(j *pb.Job) int { return int(j.Spec.GetArray().GetCount()) + 1 }
 
 func (c *Controller) buildCollectCommand(beforeMS int64, named []string) *pb.Collect {
-	keys := int32(maxIdempotencyKeys)
-	if !c.st.Supports(stateversion.Archive) {
-		keys = 0
-	}
-	return &pb.Collect{RequestsMost: keys, JobsFinishedBeforeMs: beforeMS, JobIds: named, RequestsBeforeMs: c.wallClockMS() - c.cfg.RequestRetention.Milliseconds(),
+	return &pb.Collect{RequestsMost: maxIdempotencyKeys, JobsFinishedBeforeMs: beforeMS, JobIds: named,
+		RequestsBeforeMs:      c.wallClockMS() - c.cfg.RequestRetention.Milliseconds(),
 		TokensExpiredBeforeMs: c.wallClockMS(), Limit: maxRecordsPerCollect,
 		UsageBeforeDay: c.wallClockMS()/dayMS - usageRetentionDays, ReservationsEndedBeforeMs: c.wallClockMS()}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"llmos/fsm"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -15,19 +16,17 @@ import (
 // array, whatever its size.
 func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 	for _, c := range []struct {
-		name    string
-		version uint32
-		copies  []int32 // size of each array job, oldest first
-		arrays  []string
-		old     int
+		name   string
+		copies []int32 // size of each array job, oldest first
+		arrays []string
+		old    int
 	}{
-		{"all jobs fit", 6, []int32{3, 3}, nil, 0},
-		{"the oldest array is removed", 6, []int32{4, 3, 3}, []string{"sweep-0"}, 5},
-		{"the newest array is kept", 6, []int32{1, 1, 30}, []string{"sweep-0", "sweep-1"}, 4},
-		{"only by age at state version 5", 5, []int32{4, 4, 4}, nil, 11},
+		{"all jobs fit", []int32{3, 3}, nil, 0},
+		{"the oldest array is removed", []int32{4, 3, 3}, []string{"sweep-0"}, 5},
+		{"the newest array is kept", []int32{1, 1, 30}, []string{"sweep-0", "sweep-1"}, 4},
 	} {
 		x := state.Begin(state.New(), 1, 1)
-		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: c.version})
+		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: fsm.StateVersion})
 		end := func(j *pb.Job, ms int64) {
 			j.SubmitIndex, j.SubmitOrdinal, j.State = 1, x.NextSubmitOrdinal(), pb.JobState_JOB_STATE_PENDING
 			if f := x.PutJob(state.CopyJob(j)); f != nil {
@@ -47,8 +46,8 @@ func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 			}
 		}
 		before, old, arrays := New(Config{MaxRetainedJobs: 8, JobRetention: time.Hour}, x.Commit(), 0).findExpiredJobs()
-		if !slices.Equal(arrays, c.arrays) || old != c.old || (before > 10) != (c.version < 6) {
-			t.Errorf("%s: findExpiredJobs() = cutoff %d, arrays %v, %d jobs; want arrays %v and %d jobs, and a cutoff above 10 only before state version 6", c.name, before, arrays, old, c.arrays, c.old)
+		if !slices.Equal(arrays, c.arrays) || old != c.old || before > 10 {
+			t.Errorf("%s: findExpiredJobs() = cutoff %d, arrays %v, %d jobs; want arrays %v and %d jobs, and a cutoff of at most 10", c.name, before, arrays, old, c.arrays, c.old)
 		}
 	}
 }

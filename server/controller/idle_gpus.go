@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -27,7 +26,7 @@ type idleGPULoop struct {
 
 // mark schedules a check of a job after a reading, unless the reading cannot lead to an action.
 func (l *idleGPULoop) mark(c *Controller, job *pb.Job, meter *pb.GpuMeter) {
-	if meter == nil || l.marked[job.Id] || !c.st.Supports(stateversion.IdleGPUs) {
+	if meter == nil || l.marked[job.Id] {
 		return
 	}
 	if meter.IdleMs <= 0 && c.st.Attempt(job.Id, job.Epoch).GetIdleWarnedMs() == 0 {

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
@@ -96,9 +95,6 @@ func (c *Controller) appendYieldCommands(commands []*pb.Command, plan *scheduler
 	}
 	for _, y := range yields {
 		change := c.serviceSnapshot(c.st.Job(y.service)).Yield(y.replicas, y.forService)
-		if !c.st.Supports(stateversion.EndReasons) {
-			change.YieldTo = ""
-		}
 		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
 	}
 	return commands

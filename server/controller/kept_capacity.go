@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 	"llmos/server/schedulerinput"
@@ -194,7 +193,7 @@ func (c *Controller) replacesStoppedReplica(service, pending *pb.Job) bool {
 	if tracked == nil || status.Rollout == pb.RolloutState_ROLLOUT_STATE_DONE {
 		return false
 	}
-	if status.AllowFewerReplicas || pending.Replica.Revision != status.Revision || !c.st.Supports(stateversion.FewerReplicas) {
+	if status.AllowFewerReplicas || pending.Replica.Revision != status.Revision {
 		return false
 	}
 	for r := range c.st.Replicas(service.Id) { // only the first pending replica counts

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/rankaddr"
 	"llmos/server/netgroup"
@@ -61,7 +60,7 @@ func (c *Controller) handleNetworkProbeResult(ev NetworkProbeDone) {
 // group unless it has rebooted or has another address, because it may then be on another network.
 func (c *Controller) trackNetworkGroup(s *session) {
 	n := s.inventory
-	if !s.hello.GetAcceptsNetworkProbes() || !rankaddr.CanJoinNetworkGroup(n) || !c.st.Supports(stateversion.NetworkGroups) {
+	if !rankaddr.CanJoinNetworkGroup(n) {
 		c.networks.Remove(s.node)
 		return
 	}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"llmos/fsm"
-	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
@@ -16,23 +15,20 @@ import (
 func TestOnlyProbedNodesGetANetworkGroup(t *testing.T) {
 	for _, c := range []struct {
 		name                        string
-		version                     uint32
-		isOldAgent, hasPortMapping  bool
+		hasPortMapping              bool
 		isReachable, wantsSomeGroup bool
 	}{
-		{name: "outbound only", version: fsm.StateVersion, wantsSomeGroup: true},
-		{name: "reachable", version: fsm.StateVersion, isReachable: true},
-		{name: "old agent", version: fsm.StateVersion, isOldAgent: true},
-		{name: "port mapping", version: fsm.StateVersion, hasPortMapping: true},
-		{name: "old server", version: stateversion.NetworkGroups - 1},
+		{name: "outbound only", wantsSomeGroup: true},
+		{name: "reachable", isReachable: true},
+		{name: "port mapping", hasPortMapping: true},
 	} {
-		r := newControllerAtVersion(t, c.version)
+		r := newControllerAtVersion(t, fsm.StateVersion)
 		node := makeNode("n-a", 4, 1)
 		node.NetworkGroup, node.BehindNat = "chosen", c.hasPortMapping
 		if !c.isReachable {
 			node.Unreached = "no route to host"
 		}
-		hello := &pb.Hello{Node: node, Protocol: compat.ProtocolVersion, AcceptsNetworkProbes: !c.isOldAgent}
+		hello := &pb.Hello{Node: node, Protocol: compat.ProtocolVersion}
 		r.loop.Step(controller.SessionOpened{NodeID: node.Id, Session: 1, Hello: hello}, r.now)
 		r.runTicks(time.Second, node.Id)
 		stored := r.log.State().Node(node.Id)

@@ -70,8 +70,8 @@ type peerHostsKey struct {
 }
 
 // peerHosts returns Assignment.peer_hosts for a task of j. The caller must not modify the result.
-func (c *Controller) peerHosts(s *session, j *pb.Job) *pb.PeerHosts {
-	if !s.hello.GetAcceptsPeerHosts() || !hasNetworkPolicy(c.st, j) {
+func (c *Controller) peerHosts(j *pb.Job) *pb.PeerHosts {
+	if !hasNetworkPolicy(c.st, j) {
 		return nil
 	}
 	if !canHavePeers(j) {
@@ -172,5 +172,5 @@ func (c *Controller) checkPeerHosts(s *session, k *agentTask, t *pb.Task) (chang
 		return false
 	}
 	k.needsPeerCheck = false
-	return !slices.Equal(k.sentPeerHosts, c.peerHosts(s, c.st.Job(t.JobId)).GetHosts())
+	return !slices.Equal(k.sentPeerHosts, c.peerHosts(c.st.Job(t.JobId)).GetHosts())
 }

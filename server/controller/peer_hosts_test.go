@@ -14,11 +14,11 @@ import (
 
 // newClosedCluster returns a cluster with the nodes n-a to n-c, and submits a job to a queue with the
 // given network policy. The nodes have 4, 2 and 1 GPUs.
-func newClosedCluster(t *testing.T, reach pb.NetworkReach, egress, fields string) *testController {
+func newClosedCluster(t *testing.T, reach pb.NetworkReach, fields string) *testController {
 	r := newTestController(t)
 	r.mustApply(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "closed", Weight: 1, Network: reach}}}}})
 	for _, node := range []string{"n-a/1 gpus=4", "n-b/1 gpus=2", "n-c/1 gpus=1"} {
-		r.openSession(strings.Fields(node + " egress=" + egress))
+		r.openSession(strings.Fields(node + " egress=yes"))
 	}
 	r.collectMessages()
 	spec, err := jobspec.Parse("rl.yaml", []byte("{name: rl, queue: closed, command: x, "+fields+"}"))
@@ -59,19 +59,19 @@ const trainerWithService = "resources: {gpus: 4}, services: [{name: rollout, com
 
 func TestJobAndReplicaGetEachOthersHosts(t *testing.T) {
 	for _, reach := range []pb.NetworkReach{pb.NetworkReach_NETWORK_REACH_NONE, pb.NetworkReach_NETWORK_REACH_CLUSTER} {
-		r := newClosedCluster(t, reach, "changes", trainerWithService)
+		r := newClosedCluster(t, reach, trainerWithService)
 		r.wantPeerHosts("n-a[n-b] n-b[n-a n-b]")
 
 		r.mustApply(submitCommand(t, []string{"other", "gpus=1"}))
 		r.wantPeerHosts("")
 
-		r.openSession([]string{"n-b/2", "egress=changes", "host=10.9.0.2"})
+		r.openSession([]string{"n-b/2", "egress=yes", "host=10.9.0.2"})
 		r.wantPeerHosts("n-a[10.9.0.2] n-b[10.9.0.2 n-a]")
 	}
 }
 
 func TestSpareIsPeerUntilItEnds(t *testing.T) {
-	r := newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "changes", "resources: {gpus: 2}, on_failure: replace, spares: 1, retries: 3")
+	r := newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "resources: {gpus: 2}, on_failure: replace, spares: 1, retries: 3")
 	r.wantPeerHosts("n-b[]")
 
 	r.reportTaskOn("n-b", 1, &pb.TaskReport{State: pb.TaskState_TASK_STATE_RUNNING, Listens: true})
@@ -83,14 +83,13 @@ func TestSpareIsPeerUntilItEnds(t *testing.T) {
 	r.wantPeerHosts("n-b[]")
 }
 
-func TestPeerHostsNeedPolicyAndAgentSupport(t *testing.T) {
-	newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_ALL, "changes", trainerWithService).wantPeerHosts("")
-	newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "fixed", trainerWithService).wantPeerHosts("")
+func TestPeerHostsNeedPolicy(t *testing.T) {
+	newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_ALL, trainerWithService).wantPeerHosts("")
 }
 
 func TestRemovedNodeOfEndedTaskIsNoPeer(t *testing.T) {
 	const service = "services: [{name: rollout, command: x, resources: {gpus: 3}, service: {replicas: 1}}]"
-	r := newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "changes", "count: 2, one_per_node: true, resources: {gpus: 1}, "+service)
+	r := newClosedCluster(t, pb.NetworkReach_NETWORK_REACH_NONE, "count: 2, one_per_node: true, resources: {gpus: 1}, "+service)
 	r.wantPeerHosts("n-a[n-a n-b n-c] n-b[n-a] n-c[n-a]")
 	r.reportTaskOn("n-b", 1, &pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
 	r.collectMessages()

@@ -6,7 +6,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/backoff"
@@ -221,7 +220,7 @@ func (c *Controller) recordPassDuration(ev PassTimed) {
 // in-memory data.
 func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapshot {
 	nodes := c.withVolumeDiskFree(c.view.nodeSnapshot(), pending)
-	s := scheduler.Snapshot{NowMS: c.wallClockMS(), Nodes: nodes, Pending: schedulerinput.WithReachabilityConstraints(pending, nodes, c.st.Supports(stateversion.RelayedReplicas)),
+	s := scheduler.Snapshot{NowMS: c.wallClockMS(), Nodes: nodes, Pending: schedulerinput.WithReachabilityConstraints(pending, nodes),
 		Running: make([]scheduler.RunningAttempt, 0, len(c.view.running))}
 	for _, e := range c.view.running {
 		s.Running = append(s.Running, c.runningAttemptAt(e, s.NowMS))
@@ -237,9 +236,6 @@ func (c *Controller) schedulerSnapshot(pending []scheduler.Job) scheduler.Snapsh
 	s.Packing = c.learner.Prices(s.Nodes)
 	c.setPriorityIndexes(&s)
 	schedulerinput.ApplyMoveToFront(s.Pending)
-	if !c.st.Supports(stateversion.ModelSizes) {
-		schedulerinput.RequireExactModels(&s)
-	}
 	return s
 }
 

@@ -1,8 +1,6 @@
 package controller
 
 import (
-	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/hang"
 )
@@ -67,9 +65,9 @@ func isElasticSpec(spec *pb.JobSpec) bool {
 }
 
 // autoMetricsMode returns Assignment.auto_metrics for the tasks of a job.
-func autoMetricsMode(st *state.State, spec *pb.JobSpec) pb.AutoMetrics {
+func autoMetricsMode(spec *pb.JobSpec) pb.AutoMetrics {
 	switch {
-	case !st.Supports(stateversion.AutoMetrics), spec.GetService() != nil:
+	case spec.GetService() != nil:
 		return pb.AutoMetrics_AUTO_METRICS_UNSPECIFIED
 	case spec.GetActOnAutoMetrics():
 		return pb.AutoMetrics_AUTO_METRICS_ACT

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/replication"
 )
@@ -113,9 +114,9 @@ func (c *Controller) sendHoldings(s *session) (copies int) {
 		return next.Len()
 	}
 	d := &pb.Desired{Index: c.st.Index()}
-	if s.hello.GetAcceptsPartialHoldings() {
+	if compat.IsSupported(s.agentProtocol) {
 		d.Holdings = c.planner.EncodeChanges(s.holdings, next, c.prover)
-	} else {
+	} else { // the agent would delete the content that a partial list omits
 		d.Holdings = c.planner.EncodeHoldings(next, c.prover)
 	}
 	s.holdings = next

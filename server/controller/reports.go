@@ -127,7 +127,8 @@ func (c *Controller) handleReports(ev ReportsReceived) {
 		c.recordTaskReady(s, r)
 	}
 	e := &queuedReport{node: ev.NodeID, session: ev.Session, seq: ev.Seq, kind: reportTaskUpdates, reports: withoutReadyReports(ev.Reports)}
-	e.checkpoints, e.unproven = c.prover.CheckProofs(c.st, ev.NodeID, replication.SupportedReports(c.st, ev.Checkpoints))
+	reports := slices.DeleteFunc(slices.Clone(ev.Checkpoints), func(r *pb.CheckpointReport) bool { return r.GetCheckpoint() == nil })
+	e.checkpoints, e.unproven = c.prover.CheckProofs(c.st, ev.NodeID, reports)
 	// Nothing to commit, and no earlier batch is unacknowledged.
 	if len(ev.Reports) > 0 && e.size() == 0 && s.ackedSeq == s.queuedSeq {
 		s.ackedSeq, s.queuedSeq = ev.Seq, ev.Seq

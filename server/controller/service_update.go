@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 	"llmos/server/serving"
@@ -44,9 +43,6 @@ func fitCheck(s scheduler.Snapshot, policy scheduler.Policy, serviceID, jobID st
 // predictShortfall returns the forecast for the rollout in progress. It ignores node pools, because
 // a rollout stops no ready replica while it waits for a host.
 func (c *Controller) predictShortfall(service *pb.Job) *serving.Shortfall {
-	if !c.st.Supports(stateversion.FewerReplicas) { // the state cannot record the user's consent
-		return nil
-	}
 	return c.PrepareUpdateForecast(service.Id, service.Spec, service.Serving.Revision, NoPools)()
 }
 

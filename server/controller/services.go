@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/serving"
 )
@@ -131,7 +130,6 @@ func (c *Controller) evaluateService(k *serviceEntry, job *pb.Job) (commands []*
 	k.history.update(c.st, job, snapshot.NowMS)
 	weights, weightsAgain := k.DecideWeights(snapshot)
 	if change != nil {
-		change.AllowFewerReplicas = change.AllowFewerReplicas && c.st.Supports(stateversion.FewerReplicas)
 		commands = append(commands, &pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: change}})
 	}
 	if weights != nil {

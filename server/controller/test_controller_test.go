@@ -13,6 +13,7 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
+	"llmos/transport/sessionmsg"
 )
 
 // testController runs a controller against a real state machine and a fake clock. Proposals stay
@@ -26,6 +27,7 @@ type testController struct {
 	inFlight []controller.ProposeCommands
 	leaders  int
 	known    map[string]*pb.Node
+	joiners  map[string]*sessionmsg.DesiredJoiner
 }
 
 const startTimeMS = 1_700_000_000_000
@@ -36,7 +38,7 @@ func newTestController(t testing.TB) *testController {
 
 // newControllerAtVersion returns a controller whose cluster has the given state version.
 func newControllerAtVersion(t testing.TB, version uint32) *testController {
-	r := &testController{t: t, log: fsm.New(), known: map[string]*pb.Node{}}
+	r := &testController{t: t, log: fsm.New(), known: map[string]*pb.Node{}, joiners: map[string]*sessionmsg.DesiredJoiner{}}
 	r.applyEntry(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
 		Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: version, CreatedMs: startTimeMS}}}})
 	r.changeLeader()
@@ -193,9 +195,8 @@ func (r *testController) openSession(words []string) {
 			n.Departure = &pb.Departure{DeadlineMs: parseInt(r.t, value)}
 		case "host":
 			n.RanksHost = value
-		case "egress": // "fixed" is an agent that cannot change the allowed hosts of a running task
+		case "egress":
 			n.BoundsNetwork = true
-			hello.AcceptsPeerHosts = value != "fixed"
 		case "protocol":
 			hello.Protocol = uint32(parseInt(r.t, value))
 		default:

@@ -195,7 +195,7 @@ func (c *Controller) explainFailingFetch(j *pb.Job) *pb.Explanation {
 
 func (c *Controller) describeFailingFetch(t *pb.Task, content stored.Ref, fetch *pb.Transfer) *pb.Explanation {
 	reason := fmt.Sprintf("rank %d on %s cannot fetch %s from node %s", t.Rank, c.nodeName(t.NodeId), content, c.nodeName(fetch.FailingIds[0]))
-	if fetch.Reason != "" { // older agents do not report the error
+	if fetch.Reason != "" {
 		reason += ": " + fetch.Reason
 	}
 	return &pb.Explanation{Reason: reason, Remedy: "the agent retries the transfer; check that both agents are running and that the firewall allows connections between them"}

@@ -186,9 +186,6 @@ func (c *Controller) assignedVolumes(t *pb.Task, role *pb.RoleSpec) (all []*pb.A
 
 // sendVolumeOrders tells a node about its volumes, unless the session already has the same orders.
 func (c *Controller) sendVolumeOrders(s *session) {
-	if !c.st.Supports(stateversion.Volumes) {
-		return
-	}
 	var orders []*pb.VolumeOrder
 	for v := range c.st.NodeVolumes(s.node) {
 		orders = append(orders, c.buildVolumeOrder(v))

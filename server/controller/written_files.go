@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -16,8 +15,7 @@ const maxArtifactsForWrittenFiles = 10_000
 // assignWrittenFiles tells a task whether to store the files that it writes. A shell or notebook
 // also gets the files of its previous attempt.
 func (c *Controller) assignWrittenFiles(a *pb.Assignment, job *pb.Job) {
-	if a.Role.GetWorkdir() != "" || state.HasHomeVolume(job.Spec) || job.Replica != nil || a.SpareOf != "" ||
-		!c.st.Supports(stateversion.WrittenFiles) {
+	if a.Role.GetWorkdir() != "" || state.HasHomeVolume(job.Spec) || job.Replica != nil || a.SpareOf != "" {
 		return
 	}
 	a.JobSubmittedMs = job.SubmittedMs

@@ -51,7 +51,7 @@ func (ex *exchange) recordCrashEvidence(r *replica, f *replicaError, failed bool
 		s.clearSuspicion(r, ex)
 	case f != nil && f.connBroken && r.pool.hasReplicaExited():
 		if ex.replicaExits++; !ex.responseStarted && ex.isRetryable() && (s.recordCrash(r, ex.pickReq, ex.blamedCrashes > 0, now) || ex.blamedCrashes == 0 && ex.replicaExits > 1) {
-			ex.blamedCrashes, ex.crashedTryAt = s.blameCrash(r, ex.fingerprint(), now.Sub(ex.pickReq.Now)), ex.pickReq.Now
+			ex.blamedCrashes, ex.crashedTryAt = s.blameCrash(r, ex.fingerprint()), ex.pickReq.Now
 		}
 		return true
 	case f != nil && isConnRefused(f.err):
@@ -98,14 +98,13 @@ func (s *service) clearSuspicion(r *replica, x *exchange) {
 	}
 }
 
-// blameCrash attributes the last crash of r to the request with the given fingerprint. requestAge
-// is the time from sending the request to the crash. blameCrash returns the number of crashes
-// attributed to the request.
-func (s *service) blameCrash(r *replica, request uint64, requestAge time.Duration) int {
+// blameCrash attributes the last crash of r to the request with the given fingerprint.
+// It returns the number of crashes attributed to the request.
+func (s *service) blameCrash(r *replica, request uint64) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reportSoon() // share the crash with other gateways
-	return s.quarantine.blameCrash(request, crash{replicaID: r.id, at: r.crashes.lastCrashTime(), requestAge: requestAge})
+	return s.quarantine.blameCrash(request, crash{replicaID: r.id, at: r.crashes.lastCrashTime()})
 }
 
 // checkQuarantine returns an error if the request is quarantined. For a newly quarantined request,

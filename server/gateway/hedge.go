@@ -188,7 +188,7 @@ func (ex *exchange) unusedHedgeOutcome(s *hedgedRequest) balance.Outcome {
 		return o
 	}
 	if o.Failed, o.Exited = true, !s.exitedAt.IsZero(); o.Exited && v.recordCrash(s.replica, s.pickReq, false, s.exitedAt) {
-		ex.blamedCrashes, ex.crashedTryAt = v.blameCrash(s.replica, ex.fingerprint(), s.exitedAt.Sub(s.pickReq.Now)), s.pickReq.Now
+		ex.blamedCrashes, ex.crashedTryAt = v.blameCrash(s.replica, ex.fingerprint()), s.pickReq.Now
 	}
 	return o
 }

@@ -37,9 +37,6 @@ const (
 type crash struct {
 	replicaID string
 	at        time.Time
-	// requestAge is the time from sending the blamed request to the crash, or 0 if unknown. It is
-	// reported because gateways of state version 8 and earlier use it to choose between suspects.
-	requestAge time.Duration
 }
 
 // quarantine tracks the requests that may have crashed the replicas of one service. The zero value

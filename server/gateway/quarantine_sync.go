@@ -25,7 +25,7 @@ func (q *quarantine) takeReports(service string, now time.Time) (out []*pb.Death
 	for _, n := range q.unreported {
 		var death *pb.Death
 		for _, f := range n.crashes[:n.n] {
-			death = &pb.Death{JobId: service, Replica: f.replicaID, Request: n.request, AgoMs: now.Sub(f.at).Milliseconds(), AfterUs: f.requestAge.Microseconds(), Before: death}
+			death = &pb.Death{JobId: service, Replica: f.replicaID, Request: n.request, AgoMs: now.Sub(f.at).Milliseconds(), Before: death}
 		}
 		out = append(out, death)
 	}
@@ -39,7 +39,7 @@ func (q *quarantine) applyRemoteReports(service string, resp *pb.ReportTrafficRe
 	defer q.mu.Unlock()
 	q.hasPeers = resp.GetGateways() > 1
 	toCrash := func(d *pb.Death) crash {
-		return crash{replicaID: d.Replica, at: now.Add(-time.Duration(d.AgoMs) * time.Millisecond), requestAge: time.Duration(d.AfterUs) * time.Microsecond}
+		return crash{replicaID: d.Replica, at: now.Add(-time.Duration(d.AgoMs) * time.Millisecond)}
 	}
 	for _, d := range resp.GetDeaths() {
 		switch r := q.records[d.Request]; {

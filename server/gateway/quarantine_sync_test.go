@@ -9,10 +9,9 @@ import (
 
 var t0 = time.Unix(1_800_000_000, 0)
 
-// newCrash returns a crash of the replica s seconds after t0, when the request had been running for
-// requestAge milliseconds.
-func newCrash(replica string, s, requestAge int) crash {
-	return crash{replicaID: replica, at: t0.Add(time.Duration(s) * time.Second), requestAge: time.Duration(requestAge) * time.Millisecond}
+// newCrash returns a crash of the replica s seconds after t0.
+func newCrash(replica string, s int) crash {
+	return crash{replicaID: replica, at: t0.Add(time.Duration(s) * time.Second)}
 }
 
 // exchangeCrashReports delivers each gateway's crash reports to all other gateways, in order.
@@ -47,11 +46,11 @@ func checkCrashCounts(t *testing.T, quarantines []quarantine, want ...int) {
 // replica is also a suspect on other gateways, so that retries cannot crash a third replica.
 func TestReplicaCrashesCausedByRequestAreSummedAcrossGateways(t *testing.T) {
 	quarantines := make([]quarantine, 3)
-	quarantines[0].blameCrash(1, newCrash("a", 0, 2))
-	quarantines[1].blameCrash(2, newCrash("a", 0, 200))
+	quarantines[0].blameCrash(1, newCrash("a", 0))
+	quarantines[1].blameCrash(2, newCrash("a", 0))
 	exchangeCrashReports(quarantines)
 	checkCrashCounts(t, quarantines, 1, 1)
-	quarantines[2].blameCrash(1, newCrash("b", 1, 2))
+	quarantines[2].blameCrash(1, newCrash("b", 1))
 	exchangeCrashReports(quarantines)
 	checkCrashCounts(t, quarantines, quarantineCrashCount, 0)
 	for i := range quarantines {
@@ -66,7 +65,7 @@ func TestReplicaCrashesCausedByRequestAreSummedAcrossGateways(t *testing.T) {
 func TestRequestThatSucceedsBetweenCrashesIsNotQuarantined(t *testing.T) {
 	quarantines := make([]quarantine, 2)
 	for i, replica := range []string{"a", "b"} {
-		quarantines[0].blameCrash(1, newCrash(replica, i, 2))
+		quarantines[0].blameCrash(1, newCrash(replica, i))
 		exchangeCrashReports(quarantines)
 		for range successesToClear {
 			quarantines[0].recordSuccess(1)
@@ -77,20 +76,19 @@ func TestRequestThatSucceedsBetweenCrashesIsNotQuarantined(t *testing.T) {
 
 func TestCrashReportsOfOtherServicesAreIgnored(t *testing.T) {
 	var a, b quarantine
-	a.blameCrash(1, newCrash("a", 0, 2))
+	a.blameCrash(1, newCrash("a", 0))
 	if b.applyRemoteReports("other", &pb.ReportTrafficResponse{Deaths: a.takeReports("chat", t0)}, t0); !b.isEmpty() {
 		t.Error("isEmpty() = false after crash reports for another service, want true")
 	}
 }
 
 // TestSharedSecondCrashQuarantinesNoRequest makes three gateways each send a suspect to the same two
-// replicas. Only a third crash shows which request is harmful, whatever the timing suggests.
+// replicas. Only a third crash shows which request is harmful.
 func TestSharedSecondCrashQuarantinesNoRequest(t *testing.T) {
 	quarantines := make([]quarantine, 3)
-	ages := [][2]int{{174, 62}, {46, 48}, {45, 125}}
 	for n, replica := range []string{"a", "b"} {
 		for i := range quarantines {
-			quarantines[i].blameCrash(uint64(i+1), newCrash(replica, n, ages[i][n]))
+			quarantines[i].blameCrash(uint64(i+1), newCrash(replica, n))
 		}
 		if n == 1 && quarantines[0].verdictDelay(1, t0.Add(time.Second)) != peerVerdictTimeout {
 			t.Error("verdictDelay() after the second crash is not peerVerdictTimeout, want the gateway to wait for its peers' reports")
@@ -100,15 +98,15 @@ func TestSharedSecondCrashQuarantinesNoRequest(t *testing.T) {
 	checkCrashCounts(t, quarantines, 1, 1, 1)
 	quarantines[0].recordSuccess(1)
 	checkCrashCounts(t, quarantines, 1, 1, 1)
-	quarantines[0].blameCrash(1, newCrash("c", 2, 2))
+	quarantines[0].blameCrash(1, newCrash("c", 2))
 	exchangeCrashReports(quarantines)
 	checkCrashCounts(t, quarantines, disputedCrashCount, 0, 0)
 }
 
 func TestSoleGatewayQuarantinesCrashingRequestImmediately(t *testing.T) {
 	var b quarantine
-	b.blameCrash(1, newCrash("a", 0, 2))
-	if b.blameCrash(1, newCrash("b", 0, 2)) != quarantineCrashCount || b.verdictDelay(1, t0) != 0 {
+	b.blameCrash(1, newCrash("a", 0))
+	if b.blameCrash(1, newCrash("b", 0)) != quarantineCrashCount || b.verdictDelay(1, t0) != 0 {
 		t.Error("a gateway without peers did not quarantine the request after its second crash, want quarantineCrashCount crashes and no verdict delay")
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/runmetrics"
 	"llmos/proto/taskconventions"
@@ -208,7 +207,7 @@ func (d *Detector) observeRankLeftBehind(st *state.State, t *pb.Task, r *rankSta
 	}
 	r.stalledAtStep = p.Step
 	d.leftBehindEventCount++
-	d.queueRemark(st, t, "task.stalled", fmt.Sprintf("%s has reported no training step for %s since step %d, while other ranks continue",
+	d.queueRemark(t, "task.stalled", fmt.Sprintf("%s has reported no training step for %s since step %d, while other ranks continue",
 		own.describeRank(st), own.silence().Round(time.Second), p.Step))
 }
 
@@ -216,7 +215,7 @@ func (d *Detector) observeRankLeftBehind(st *state.State, t *pb.Task, r *rankSta
 // record a divergence yet. The command is repeated with each report until the state does.
 func (d *Detector) observeDivergence(st *state.State, t *pb.Task, p *pb.Progress) {
 	divergence := runmetrics.Divergence(p.Metrics)
-	if divergence == nil || len(d.pendingEvents) > 0 || !st.Supports(stateversion.Experiments) || !runmetrics.IsValid(p.Metrics, t.Rank) {
+	if divergence == nil || len(d.pendingEvents) > 0 || !runmetrics.IsValid(p.Metrics, t.Rank) {
 		return
 	}
 	if state.IsTaskLive(t.State) && st.Attempt(t.JobId, t.Epoch).GetDivergence() == nil {
@@ -291,14 +290,12 @@ func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 
 func (d *Detector) queueEvent(st *state.State, task *pb.Task, kind, message string) {
 	if d.eventCount++; d.eventCount <= maxEventsPerAttempt {
-		d.queueRemark(st, task, kind, message)
+		d.queueRemark(task, kind, message)
 	}
 }
 
-func (d *Detector) queueRemark(st *state.State, task *pb.Task, kind, message string) {
-	if st.Supports(stateversion.Remarks) {
-		d.pendingEvents = append(d.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: task.Id, Kind: kind, Message: message}}})
-	}
+func (d *Detector) queueRemark(task *pb.Task, kind, message string) {
+	d.pendingEvents = append(d.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: task.Id, Kind: kind, Message: message}}})
 }
 
 // TakeEventCommands returns and clears the pending commands that add job events.

@@ -60,7 +60,7 @@ func ExplainNetwork(st *state.State, job *pb.Job, x *pb.Explanation) {
 	hasRDMA := slices.ContainsFunc(placed, func(p placedRole) bool { return usesGPUs(p) && len(p.node.GetTaskNetwork().GetRdmaDevices()) > 0 })
 	var networks, warnings nodeGroups
 	for _, p := range placed {
-		if p.node.TaskNetwork == nil { // the agent is from an earlier release
+		if p.node.TaskNetwork == nil { // the node has not reported its network
 			continue
 		}
 		networks.add(describeNetwork(p), p.node)

@@ -142,9 +142,8 @@ func parseArrayIndex(text, within string) (int, error) {
 	return int(n), nil
 }
 
-// NormalizeArray converts a.Indices to canonical form and fills in a.Count. Clients omit the count,
-// because an older server that ignores indices would otherwise run indices 0 to count-1. Invalid
-// indices are left unchanged for Validate to report.
+// NormalizeArray converts a.Indices to canonical form and fills in a.Count.
+// Invalid indices are left unchanged for Validate to report.
 func NormalizeArray(a *pb.ArraySpec) {
 	if a.GetIndices() == "" {
 		return

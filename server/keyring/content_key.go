@@ -9,7 +9,6 @@ import (
 	"fmt"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -21,8 +20,7 @@ const contentKeyBytes = 16 // AES-128
 // to other nodes. The key is never stored in the Raft log or a snapshot.
 func (m *Manager) ContentKey(cluster *pb.ClusterMeta, digest []byte) []byte {
 	if cluster.GetContentKeyEpoch() == 0 {
-		// Released servers derive this key. A running fetch of a released agent cannot change its key,
-		// so a change of leader during an upgrade must not change the key.
+		// The servers of all releases must derive the same key, because a leader can change during a fetch.
 		mac := hmac.New(sha256.New, m.taskSecret)
 		mac.Write([]byte("content\x00"))
 		mac.Write(digest)
@@ -51,8 +49,6 @@ func (m *Manager) rotateContentKey(ctx context.Context, c RotationBackend, st *s
 	switch {
 	case req.Now || req.KeepMs != 0:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--now and --keep do not apply to the content key, because its rotation completes immediately").Hint("omit --now and --keep").At("now", 0)
-	case !st.Supports(stateversion.ContentKeyEpochs):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot rotate the content key until the server upgrade is finished").Hint("to see the upgrade status, run: llmos upgrade")
 	}
 	if !req.DryRun {
 		if err := proposeClusterChange(ctx, c, &pb.ChangeCluster{ContentKeyEpoch: st.Cluster().ContentKeyEpoch + 1, User: user}); err != nil {

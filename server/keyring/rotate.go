@@ -10,7 +10,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -73,8 +72,6 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--now and --keep do not apply to the gossip key, because the old gossip key is removed as soon as all members have the new key").Hint("omit --now and --keep").At("now", 0)
 	case req.KeepMs < 0 || req.KeepMs > maxCARetention.Milliseconds() || req.KeepMs > 0 && req.Now:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--keep must be from 0 to %d days, and cannot be used together with --now", maxCARetention/(24*time.Hour)).At("keep", 0)
-	case !st.Supports(stateversion.KeyRing):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot rotate keys until the server upgrade is finished").Hint("to see the upgrade status, run: llmos upgrade")
 	case r != nil && !restart:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already being rotated; no new key was created", state.KeyKindText[r.Kind]).
 			Hint("repeat this command after that rotation has finished; to see what the rotation is waiting for, run: llmos keys")

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/ganglease"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -128,7 +127,7 @@ func (m *Monitor) markFencedRanksLost(st *state.State, unreachable []*rankLease,
 // again.
 func (m *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, unreachable []*rankLease, now time.Duration) (commands []*pb.Command) {
 	emitEvent := func(r *rankLease, kind, format string, args ...any) {
-		if g.eventCount++; g.eventCount <= maxEventsPerAttempt && st.Supports(stateversion.Remarks) {
+		if g.eventCount++; g.eventCount <= maxEventsPerAttempt {
 			commands = append(commands, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: r.task, Kind: kind, Message: fmt.Sprintf(format, args...)}}})
 		}
 	}

@@ -127,7 +127,7 @@ func TestLeaseStatusAndEventsDescribeFaults(t *testing.T) {
 		{w, 39 * second, " / "},
 		{w, 55 * second, "node n-2 has been unreachable from the servers for 15s, but the job's other nodes still receive heartbeats from rank 4 on that node / the node's ranks will still be replaced after 1m0s; with lease: act in the job file, they would keep running"},
 		{unbound, 40 * second, "fast failure detection (lease) is inactive for 2 ranks, such as rank 0 on n-0: the job's other nodes do not respond to heartbeats / " +
-			"allow UDP traffic between the nodes, and upgrade older agents; until then, llmos waits for the lost_after timeout before replacing an unreachable node"},
+			"allow UDP traffic between the nodes; until then, llmos waits for the lost_after timeout before replacing an unreachable node"},
 	} {
 		if c.w.runUntil(c.at); c.w.explainJob() != c.want {
 			t.Errorf("Explain() at %s = %q, want %q", c.at, c.w.explainJob(), c.want)

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway"
 	"llmos/server/pools"
@@ -56,9 +55,6 @@ func (sc *scrape) collectServerStatus(s ServerStatus) {
 // collectClusterTotals emits the counts of finished jobs and the time of the last manual backup.
 func (sc *scrape) collectClusterTotals() {
 	c := sc.st.Cluster()
-	if c.GetStateVersion() < stateversion.JobTotals {
-		return
-	}
 	sc.emitGauge(manualBackupTimeDesc, float64(c.SavedMs)/1000)
 	for _, e := range []struct {
 		outcome string

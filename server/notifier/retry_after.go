@@ -7,8 +7,6 @@ import (
 	"strconv"
 	"time"
 
-	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -54,11 +52,9 @@ func requestedPause(err error) time.Duration {
 
 // RecordError adds a delivery error to record, together with the pause that the receiver requested.
 // A stored pause outlasts a leader change, and also applies to test messages.
-func RecordError(st *state.State, record *pb.RecordDeliveries, err error) {
+func RecordError(record *pb.RecordDeliveries, err error) {
 	record.Error = err.Error()
-	if st.Supports(stateversion.DeliveryPauses) {
-		record.PauseMs = requestedPause(err).Milliseconds()
-	}
+	record.PauseMs = requestedPause(err).Milliseconds()
 }
 
 // RemainingPause returns the time until d's receiver accepts messages again, or 0.

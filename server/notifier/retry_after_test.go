@@ -9,7 +9,6 @@ import (
 
 	"llmos/fsm"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 )
@@ -39,39 +38,37 @@ func TestParseRetryAfter(t *testing.T) {
 }
 
 func TestRetryAfterPausesAllMessagesOfDestination(t *testing.T) {
-	for _, version := range []uint32{stateversion.Notifications, stateversion.DeliveryPauses} {
-		c := &testCluster{machine: fsm.New(), now: time.Now()}
-		d := &pb.Destination{User: "ann", Name: "hook", Sealed: []byte("sealed")}
-		txn := state.Begin(state.New(), 1, c.now.UnixMilli())
-		txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", StateVersion: version})
-		txn.PutDestination(d)
-		for range 3 {
-			txn.AddNotification(&pb.Notification{User: "ann", Destination: "hook", Event: pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY, Node: "gpu-1"})
-		}
-		c.machine.Restore(txn.Commit())
-		attempts := 0
-		send := func(context.Context, *pb.Destination, Message) error {
-			attempts++
-			return responseError(&http.Response{StatusCode: http.StatusServiceUnavailable, Header: http.Header{"Retry-After": {"3600"}}})
-		}
-		cluster := Cluster{State: c.LocalState, Now: c.Now, Propose: c.propose, Send: send, Authorizer: auth.NewAuthorizer(c),
-			JobHider: func(*auth.Principal) *auth.JobHider { return nil }}
+	c := &testCluster{machine: fsm.New(), now: time.Now()}
+	d := &pb.Destination{User: "ann", Name: "hook", Sealed: []byte("sealed")}
+	txn := state.Begin(state.New(), 1, c.now.UnixMilli())
+	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion})
+	txn.PutDestination(d)
+	for range 3 {
+		txn.AddNotification(&pb.Notification{User: "ann", Destination: "hook", Event: pb.NotifyEvent_NOTIFY_EVENT_UNHEALTHY, Node: "gpu-1"})
+	}
+	c.machine.Restore(txn.Commit())
+	attempts := 0
+	send := func(context.Context, *pb.Destination, Message) error {
+		attempts++
+		return responseError(&http.Response{StatusCode: http.StatusServiceUnavailable, Header: http.Header{"Retry-After": {"3600"}}})
+	}
+	cluster := Cluster{State: c.LocalState, Now: c.Now, Propose: c.propose, Send: send, Authorizer: auth.NewAuthorizer(c),
+		JobHider: func(*auth.Principal) *auth.JobHider { return nil }}
 
-		w := newWorker(cluster, idOf(d), nil)
-		record := w.deliverBatch(t.Context(), d, w.selectDue(slices.Collect(c.LocalState().Outbox(d))))
-		if err := w.acknowledge(t.Context(), record); err != nil {
-			t.Fatal(err)
-		}
-		if attempts != 1 || !w.mustWait() || w.retryAt.Before(c.now.Add(time.Hour)) {
-			t.Errorf("version %d: the worker made %d attempts and retries at %s, want 1 attempt and a pause of an hour", version, attempts, w.retryAt)
-		}
-		successor := newWorker(cluster, idOf(d), nil)
-		if got, want := successor.mustWait(), version >= stateversion.DeliveryPauses; got != want {
-			t.Errorf("version %d: mustWait() on a new leader = %t, want %t", version, got, want)
-		}
-		c.now = c.now.Add(time.Hour)
-		if successor.mustWait() {
-			t.Errorf("version %d: mustWait() after the pause = true, want false", version)
-		}
+	w := newWorker(cluster, idOf(d), nil)
+	record := w.deliverBatch(t.Context(), d, w.selectDue(slices.Collect(c.LocalState().Outbox(d))))
+	if err := w.acknowledge(t.Context(), record); err != nil {
+		t.Fatal(err)
+	}
+	if attempts != 1 || !w.mustWait() || w.retryAt.Before(c.now.Add(time.Hour)) {
+		t.Errorf("the worker made %d attempts and retries at %s, want 1 attempt and a pause of an hour", attempts, w.retryAt)
+	}
+	successor := newWorker(cluster, idOf(d), nil)
+	if !successor.mustWait() {
+		t.Error("mustWait() on a new leader = false, want true")
+	}
+	c.now = c.now.Add(time.Hour)
+	if successor.mustWait() {
+		t.Error("mustWait() after the pause = true, want false")
 	}
 }

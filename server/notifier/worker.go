@@ -134,7 +134,7 @@ func (w *worker) deliverBatch(ctx context.Context, d *pb.Destination, due []*pb.
 			w.backoff.Reset()
 			continue
 		}
-		RecordError(w.State(), record, err)
+		RecordError(record, err)
 		pause = requestedPause(err)
 		w.failures[n.Id]++
 		consecutiveFailures++

@@ -2,7 +2,6 @@ package pools
 
 import (
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -23,7 +22,7 @@ type hostCounts struct {
 func countHosts(st *state.State, p *pb.Pool, nowMS int64) (c hostCounts) {
 	for h := range st.PoolHosts(p.Spec.Name) {
 		n := st.Node(h.NodeId)
-		if hasGivenUpPlace(st, n) {
+		if state.IsKeptAfterDeparture(st, n) {
 			continue
 		}
 		c.all++
@@ -39,11 +38,6 @@ func countHosts(st *state.State, p *pb.Pool, nowMS int64) (c hostCounts) {
 		}
 	}
 	return c
-}
-
-// hasGivenUpPlace reports whether a node does not count toward its pool's maximum. n may be nil.
-func hasGivenUpPlace(st *state.State, n *pb.Node) bool {
-	return st.Supports(stateversion.RemovalLoss) && state.IsKeptAfterDeparture(st, n)
 }
 
 // headroom returns the number of hosts that a pool may request now.

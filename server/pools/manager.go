@@ -19,7 +19,6 @@ import (
 	"time"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
@@ -154,12 +153,9 @@ func (m *Manager) createHosts(ctx context.Context, st *state.State, spec *pb.Poo
 			return
 		}
 		add := &pb.AddPoolHost{Name: state.PoolHostName(spec.Name, strings.ToLower(rand.Text()[:hostSuffixLength])), Token: record}
-		if st.Supports(stateversion.PoolHostCommands) { // the pool can change before the record is committed
-			add.Commands = &pb.PoolCommands{CreateCommand: spec.CreateCommand, DeleteCommand: spec.DeleteCommand}
-		}
-		if st.Supports(stateversion.PoolTrials) {
-			add.Trial = trial
-		}
+		// The pool can change before the record is committed.
+		add.Commands = &pb.PoolCommands{CreateCommand: spec.CreateCommand, DeleteCommand: spec.DeleteCommand}
+		add.Trial = trial
 		changes, tokens = append(changes, &pb.ChangePool{Name: spec.Name, Change: &pb.ChangePool_AddHost{AddHost: add}}), append(tokens, token)
 	}
 	for i, result := range m.propose(ctx, changes...) {

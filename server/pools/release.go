@@ -145,7 +145,7 @@ func selectSurplus(st *state.State, p *pb.Pool, nodes []*pb.Node, idle idleTimes
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(idle[a.Id].sinceMS, idle[b.Id].sinceMS))
 	})
 	for _, n := range nodes {
-		if hasGivenUpPlace(st, n) && !isHeld(n) { // the drain makes the pool report the host
+		if state.IsKeptAfterDeparture(st, n) && !isHeld(n) { // the drain makes the pool report the host
 			surplus = append(surplus, n)
 			continue
 		}

@@ -22,8 +22,7 @@ const (
 	noDuplicate        = "-"
 )
 
-// toPeerStatus extracts a PeerStatus from a server's status. An older server reports no log
-// position, so its log imposes no restriction.
+// toPeerStatus extracts a PeerStatus from a server's status.
 func toPeerStatus(s *pb.ClusterStatus) PeerStatus {
 	w := PeerStatus{Term: s.GetTerm(), Log: LogPosition{Term: s.GetLastLogTerm(), Index: s.GetLastLogIndex()}}
 	for _, o := range s.GetServers() {

@@ -8,14 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
 )
-
-// maxDeferredPrunes is the number of surplus steps that a job may keep before stateversion.NamedPrunes;
-// see canPruneNow.
-const maxDeferredPrunes = 2
 
 // jobPlan is the plan for the checkpoints of one job.
 type jobPlan struct {
@@ -239,15 +234,7 @@ func (p *Planner) setJobPlan(id string, plan *jobPlan, now Time) {
 
 // canPruneNow reports whether a job has surplus steps that should be deleted now.
 func canPruneNow(st *state.State, input *tierPlanInput, surplus []*pb.ResumePoint) bool {
-	if len(surplus) == 0 || isAwaitingAdoption(st, input.Steps, input.ReplicaCount) {
-		return false
-	}
-	if input.savesInMemory() || st.Supports(stateversion.NamedPrunes) {
-		return true
-	}
-	// The state machine would delete all prunable steps, including those that the plan retains.
-	prunable := state.PrunableSteps(input.Job, input.Needs, input.Steps)
-	return len(surplus) == len(prunable) || len(prunable) > maxDeferredPrunes
+	return len(surplus) > 0 && !isAwaitingAdoption(st, input.Steps, input.ReplicaCount)
 }
 
 // isAwaitingAdoption reports whether a restored cluster must keep all steps of a job. The nodes report

@@ -3,10 +3,7 @@ package replication
 import (
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
@@ -14,24 +11,6 @@ import (
 )
 
 // This file converts the content reports of agents to commands, and interprets the results.
-
-// SupportedReports returns the reports without the fields that the cluster's state version lacks.
-func SupportedReports(st *state.State, reports []*pb.CheckpointReport) []*pb.CheckpointReport {
-	reports = slices.Clone(reports)
-	for i, r := range reports {
-		if r.GetCheckpoint().GetProvenance() != nil && !st.Supports(stateversion.DurableContent) {
-			reports[i] = proto.CloneOf(r)
-			reports[i].Checkpoint.Provenance = nil
-		}
-		if len(r.GetBuildInputs()) > 0 && !st.Supports(stateversion.BuildInputs) {
-			reports[i] = proto.CloneOf(reports[i])
-			reports[i].BuildInputs = nil
-		}
-	}
-	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool {
-		return r.GetCheckpoint() == nil || r.Volume != nil && !st.Supports(stateversion.Volumes)
-	})
-}
 
 // ReportCommand converts a report to a command. A report publishes a task's output or the files of a volume,
 // or records that the node has stored or lost a copy.

@@ -68,7 +68,7 @@ func TestGangStaysInOneNetwork(t *testing.T) {
 			for name := range strings.FieldsSeq(c.nodes) {
 				nodes = append(nodes, EmptyNode(hostInSite(name)))
 			}
-			snapshot := scheduler.Snapshot{Nodes: nodes, Pending: WithReachabilityConstraints(c.jobs, nodes, true)}
+			snapshot := scheduler.Snapshot{Nodes: nodes, Pending: WithReachabilityConstraints(c.jobs, nodes)}
 			plan := scheduler.Schedule(snapshot, scheduler.Policy{})
 			var results []string
 			for _, job := range c.jobs {

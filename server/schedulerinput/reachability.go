@@ -17,17 +17,11 @@ const (
 	labelNoNetworkGroup = "no network group"
 )
 
-// These constraints apply to jobs that need inbound connections: gateways connect to the tasks of a
-// service, and the ranks of a gang connect to each other.
-var (
-	reachableByGateways = requireInbound(labelOutboundOnly, "tasks accept inbound connections from gateways")
-	reachableByRanks    = requireInbound(labelNoNetworkGroup,
-		"tasks accept inbound connections from ranks on other nodes (not required with --within node)")
-)
-
-func requireInbound(excludedLabel, description string) *scheduler.NodeExpr {
-	return &scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: excludedLabel}}, Description: description,
-		Remedy: "ask a cluster operator to add a node that accepts inbound connections, or to allow inbound connections to an existing node"}
+// reachableByRanks applies to gangs, whose ranks connect to each other.
+var reachableByRanks = &scheduler.NodeExpr{
+	Not:         &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkGroup}},
+	Description: "tasks accept inbound connections from ranks on other nodes (not required with --within node)",
+	Remedy:      "ask a cluster operator to add a node that accepts inbound connections, or to allow inbound connections to an existing node",
 }
 
 func addReachabilityLabels(n *pb.Node, labels map[string]string) {
@@ -44,20 +38,15 @@ func addReachabilityLabels(n *pb.Node, labels map[string]string) {
 func spansNodes(j *scheduler.Job) bool { return j.Rendezvous && j.Within != "node" }
 
 // WithReachabilityConstraints returns jobs with each gang limited to nodes that reach each other: the
-// nodes to which the servers can connect, or one network group. Replicas are kept off outbound-only
-// nodes, unless relays is true, which means that the gateways of all servers can connect through
-// agents. The input is not modified.
-func WithReachabilityConstraints(jobs []scheduler.Job, nodes []scheduler.Node, relays bool) []scheduler.Job {
+// nodes to which the servers can connect, or one network group. The input is not modified.
+func WithReachabilityConstraints(jobs []scheduler.Job, nodes []scheduler.Node) []scheduler.Job {
 	if !slices.ContainsFunc(nodes, func(n scheduler.Node) bool { _, only := n.Labels[labelOutboundOnly]; return only }) {
 		return jobs
 	}
 	jobs = slices.Clone(jobs)
 	for i := range jobs {
 		j := &jobs[i]
-		switch {
-		case j.AntiAffinity && !relays: // set only for services
-			j.Where = prependCondition(reachableByGateways, j.Where)
-		case j.OneNetwork || spansNodes(j):
+		if j.OneNetwork || spansNodes(j) {
 			j.OneNetwork = true
 			j.Where = prependCondition(reachableByRanks, j.Where)
 		}

@@ -27,7 +27,6 @@ func TestGangsAndServicesAvoidNodesWithoutInboundConnectivity(t *testing.T) {
 		{"a gang, reached", gang, true, ""},
 		{"a service", service, false, ""},
 		{"a service whose replicas are gangs", &pb.JobSpec{Service: service.Service, Roles: gang.Roles}, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from ranks"},
-		{"a service before the upgrade", service, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from gateways"},
 		{"a gang with a condition", condition, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from ranks on other nodes"},
 	} {
 		node := &pb.Node{Id: "n", Labels: map[string]string{"rack": "r1"}}
@@ -35,7 +34,7 @@ func TestGangsAndServicesAvoidNodesWithoutInboundConnectivity(t *testing.T) {
 			node.Unreached = "nobody answers there"
 		}
 		nodes := []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(node), CPU: 1, PortMin: 1, PortMax: 9}}
-		reason := scheduler.CheckFeasible(WithReachabilityConstraints([]scheduler.Job{JobFromSpec(c.spec)}, nodes, c.what != "a service before the upgrade")[0], nodes).Text
+		reason := scheduler.CheckFeasible(WithReachabilityConstraints([]scheduler.Job{JobFromSpec(c.spec)}, nodes)[0], nodes).Text
 		if c.want == "" && reason != "" || !strings.HasPrefix(reason, c.want) {
 			t.Errorf("%s: CheckFeasible() = %q, want %q", c.what, reason, c.want)
 		}

@@ -6,14 +6,13 @@ import (
 	"strconv"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
 
 // A job with whole_node usually takes any nodes that are large enough. If the job needs equal tasks,
-// or the state version is too old, the job instead requests all resources of one node size, and runs
+// the job instead requests all resources of one node size, and runs
 // only on nodes of that size. In both cases, the ledger keeps other jobs off the job's nodes.
 
 // labelNodeSize holds a node's CPU and GPU counts. Operator-defined labels cannot have this key.
@@ -45,7 +44,7 @@ func ResolveWholeNodes(st *state.State, spec *pb.JobSpec) error {
 	if p == nil {
 		return nil
 	}
-	p.AnyNodeSize = p.WholeNode && st.Supports(stateversion.AnyNodeSize) && !needsEqualTasks(spec)
+	p.AnyNodeSize = p.WholeNode && !needsEqualTasks(spec)
 	if !hasFixedNodeSize(spec) {
 		return nil
 	}

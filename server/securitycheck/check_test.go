@@ -78,7 +78,7 @@ func TestEachWeaknessProducesItsFinding(t *testing.T) {
 		{"gap upgrade-unfinished []", func() { f.Status.StateVersion = 7 }},
 		{"gap servers-unknown []", func() { f.Status.Servers = nil }},
 		{"gap server-unreachable [s1]", func() { server.Reachable, server.Security = false, nil }},
-		{"gap server-settings-unknown [s1]", func() { server.Security = nil }},
+
 		{"gap metrics-without-token [s1]", func() { server.Security.MetricsWithoutToken = true }},
 		{"gap transfers-unencrypted [s1]", func() { server.Security.UnencryptedTransfers = true }},
 		{"gap gateway-without-tls [s1]", func() {

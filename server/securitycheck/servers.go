@@ -23,8 +23,6 @@ func (r *report) checkServers(f Facts) {
 	}
 	add(rule{"server-unreachable", gap, "Servers are unreachable, so their settings are unknown.", "Start each server. If a host is permanently gone, remove its server."},
 		func(s *pb.ServerStatus) bool { return !s.Reachable }, "llmos server rm SERVER")
-	add(rule{"server-settings-unknown", gap, "Servers do not report their settings, because they run an earlier release.", "Install the current release on each server, and restart one server at a time."},
-		func(s *pb.ServerStatus) bool { return s.Reachable && s.Security == nil }, "sudo systemctl restart llmos-server")
 	add(rule{"metrics-without-token", gap, "Servers serve metrics without a token, and metrics contain the names of all jobs.", "Write a random token to FILE. " + restartServer},
 		func(s *pb.ServerStatus) bool { return s.Security.GetMetricsWithoutToken() }, "llmos server --metrics-token-file FILE --save")
 	add(rule{"transfers-unencrypted", gap, "Servers run with --bulk-seal none, so transfers between nodes can be read and changed on the network.", restartServer},

@@ -7,7 +7,6 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 )
@@ -30,9 +29,6 @@ type finalSaves map[string]*pb.StoredVersion
 // planUploads finds the uploads that can start. wasFinal is from the previous plan, and may be nil.
 func planUploads(st *state.State, wasFinal finalSaves) *planner {
 	p := &planner{st: st, queueStores: map[string]string{}, wasFinal: wasFinal, final: finalSaves{}, managed: map[managedCopy]bool{}}
-	if !st.Supports(stateversion.Stores) {
-		return p
-	}
 	for id := range st.CheckpointedJobs() {
 		p.addJob(st.Job(id))
 	}
@@ -124,9 +120,6 @@ func (p *planner) addJob(j *pb.Job) {
 // newSaveOrder returns StoredVersion.order for a step that follows previous, which may be nil. A store
 // names and sorts its versions by time, so each upload of a job gets a later time.
 func (p *planner) newSaveOrder(step *state.SavedStep, previous *pb.StoredVersion) *pb.SaveOrder {
-	if !p.st.Supports(stateversion.SaveOrder) {
-		return nil
-	}
 	order := &pb.SaveOrder{Revision: step.Revision, Rank: step.Main().Rank, ObjectTimeMs: step.RegisteredMS()}
 	if previous.GetEpoch() > 0 || previous.GetOrder() != nil { // otherwise another job may have uploaded it
 		order.ObjectTimeMs = max(order.ObjectTimeMs, objectTimeMS(previous)+1)

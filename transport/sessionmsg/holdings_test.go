@@ -44,7 +44,7 @@ func TestSplitKeepsAllFieldsOfHoldings(t *testing.T) {
 	d.Holdings.Partial = true
 	d.Holdings.Removed = []*pb.Checkpoint{{Artifact: "model"}}
 	d.Holdings.TreeRetention = []*pb.TreeRetention{{JobId: "train-1"}}
-	parts := mustSplit(t, NewDesiredSplitter(&pb.Hello{AcceptsDesiredParts: true}), d)
+	parts := mustSplit(t, d)
 	last := parts[len(parts)-1].Holdings
 	if !last.Partial || len(last.Removed) != 1 || len(last.TreeRetention) != 1 {
 		t.Errorf("the last part has the holdings %v, want all fields but the list", last)

@@ -1,7 +1,6 @@
 package sessionmsg
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -27,15 +26,12 @@ func newLargeDesiredState(tasks, holdings int) *pb.Desired {
 	return d
 }
 
-func mustSplit(t *testing.T, s *DesiredSplitter, d *pb.Desired) []*pb.Desired {
+func mustSplit(t *testing.T, d *pb.Desired) []*pb.Desired {
 	t.Helper()
 	before := proto.CloneOf(d)
-	parts, err := s.Split(d)
-	if err != nil || !proto.Equal(d, before) {
-		t.Fatalf("Split() returned error %v or modified its argument, want neither", err)
-	}
-	if parts == nil {
-		parts = []*pb.Desired{d}
+	parts := SplitDesired(d)
+	if !proto.Equal(d, before) {
+		t.Fatal("SplitDesired() modified its argument")
 	}
 	for i, part := range parts {
 		if size := proto.Size(&pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: part}}); size > transport.MaxMessageBytes {
@@ -48,50 +44,15 @@ func mustSplit(t *testing.T, s *DesiredSplitter, d *pb.Desired) []*pb.Desired {
 func TestDesiredStateSplitIntoMessagesReassemblesToOriginal(t *testing.T) {
 	withoutHoldings := newLargeDesiredState(30, 0)
 	withoutHoldings.Holdings = nil
-	splitter, joiner := NewDesiredSplitter(&pb.Hello{AcceptsDesiredParts: true}), DesiredJoiner{}
+	var joiner DesiredJoiner
 	for n, d := range []*pb.Desired{newLargeDesiredState(30, 20000), newLargeDesiredState(1, 1), newLargeDesiredState(30, 0), newLargeDesiredState(0, 20000), withoutHoldings} {
-		parts := mustSplit(t, splitter, d)
+		parts := mustSplit(t, d)
 		for i, part := range parts {
 			got := joiner.Add(proto.CloneOf(part))
 			if isLast := i == len(parts)-1; isLast && !proto.Equal(got, d) || !isLast && got != nil {
 				t.Fatalf("state %d: Add() returned the wrong result for part %d of %d, want nil before the last part and then the original state", n, i+1, len(parts))
 			}
 		}
-	}
-}
-
-func TestMessageSplitForOldAgentKeepsTasksAndAssignmentsIntact(t *testing.T) {
-	d, hello := newLargeDesiredState(60, 20000), &pb.Hello{}
-	running := map[string]bool{}
-	for _, a := range d.Assignments[:40] {
-		hello.Tasks, running[a.Task.Id] = append(hello.Tasks, &pb.TaskReport{TaskId: a.Task.Id}), true
-	}
-	splitter, desired := NewDesiredSplitter(hello), map[string]*pb.Assignment{}
-	for i, update := range mustSplit(t, splitter, d) {
-		if update.Full != (i == 0) || update.Continues || update.Holdings != nil || update.Index != d.Index {
-			t.Fatalf("Split() update %d has Full = %v, Continues = %v, %d holdings and index %d, want only the first full, none continued, no holdings and the original index", i, update.Full, update.Continues, len(update.Holdings.GetHoldings()), update.Index)
-		}
-		for _, a := range update.Assignments {
-			if desired[a.Task.Id] = a; !running[a.Task.Id] && len(a.Role.Env) == 0 {
-				t.Fatalf("Split() assigns the new task %s without its environment, want the full role", a.Task.Id)
-			}
-		}
-		for id := range running {
-			if desired[id] == nil {
-				t.Fatalf("Split() update %d omits the running task %s, want it kept", i, id)
-			}
-		}
-	}
-	for _, a := range d.Assignments {
-		if !proto.Equal(desired[a.Task.Id], a) {
-			t.Errorf("the assignment of task %s is incomplete after all updates, want the original assignment", a.Task.Id)
-		}
-	}
-	if _, err := splitter.Split(d); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("Split() of a second full state returned %v, want ErrTooLarge", err)
-	}
-	if first := mustSplit(t, NewDesiredSplitter(hello), newLargeDesiredState(60, 10))[0]; len(first.Holdings.GetHoldings()) != 10 {
-		t.Error("Split() dropped holdings that fit, want all 10 in the first update")
 	}
 }
 

@@ -2631,8 +2631,6 @@ type Death struct {
 	// Fingerprint by which gateways recognize the request if a client resends it.
 	Request uint64 `protobuf:"fixed64,602,opt,name=request,proto3" json:"request,omitempty"`
 	AgoMs   int64  `protobuf:"varint,603,opt,name=ago_ms,json=agoMs,proto3" json:"ago_ms,omitempty"` // Time since the crash.
-	// Microseconds between the replica receiving the request and crashing. 0 if unknown.
-	AfterUs int64 `protobuf:"varint,604,opt,name=after_us,json=afterUs,proto3" json:"after_us,omitempty"`
 	// An earlier crash with the same request. If set, the request is considered the cause of the
 	// crashes, and gateways reject the request. If several requests have the same second crash,
 	// gateways reject a request only after its third crash.
@@ -2695,13 +2693,6 @@ func (x *Death) GetRequest() uint64 {
 func (x *Death) GetAgoMs() int64 {
 	if x != nil {
 		return x.AgoMs
-	}
-	return 0
-}
-
-func (x *Death) GetAfterUs() int64 {
-	if x != nil {
-		return x.AfterUs
 	}
 	return 0
 }
@@ -3530,14 +3521,13 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
 	"SpentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xc1\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xad\x01\n" +
 	"\x05Death\x12\x1d\n" +
 	"\x06job_id\x18\xd8\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12 \n" +
 	"\areplica\x18\xd9\x04 \x01(\tB\x05\x80\x99\x19\x80 R\areplica\x12\x19\n" +
 	"\arequest\x18\xda\x04 \x01(\x06R\arequest\x12\x16\n" +
-	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\x12\x1a\n" +
-	"\bafter_us\x18\xdc\x04 \x01(\x03R\aafterUs\x12(\n" +
-	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06before\"\xa6\x02\n" +
+	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\x12(\n" +
+	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06beforeJ\x06\b\xdc\x04\x10\xdd\x04\"\xa6\x02\n" +
 	"\x0eServiceTraffic\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\x05R\awaiting\x12&\n" +

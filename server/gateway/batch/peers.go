@@ -80,7 +80,7 @@ func (s *Server) forwardToPeers(w http.ResponseWriter, r *http.Request, id strin
 				unreachable = true
 				continue
 			}
-			if resp.StatusCode != http.StatusNotFound && resp.StatusCode != http.StatusMethodNotAllowed { // older releases respond with 405
+			if resp.StatusCode != http.StatusNotFound {
 				return relayResponse(w, resp)
 			}
 			_ = resp.Body.Close()

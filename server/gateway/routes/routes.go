@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
@@ -51,7 +50,7 @@ func FromState(st *state.State, derive KeyFunc) *pb.ServiceRoutes {
 		}
 	}
 	// Names conflict only between queues, so a cluster with one queue needs no adapter names.
-	r.RecordsAdapters = queues > 1 && st.Supports(stateversion.AdapterNames)
+	r.RecordsAdapters = queues > 1
 	return r
 }
 

@@ -145,11 +145,7 @@ func (a *Agent) connect() {
 	a.servers.lastSession++
 	a.isOutdated = a.servers.hasOldAgents() && a.servers.lastSession%3 == 0
 	if a.isOutdated {
-		hello.Protocol = compat.GangListProtocolVersion - 1
-	} else {
-		hello.AcceptsPartialHoldings = true
-		hello.AcceptsPeerHosts = true
-		_, hello.AcceptsNetworkProbes = a.host.(Prober)
+		hello.Protocol = 2 // release 0.9
 	}
 	opened := controller.SessionOpened{NodeID: a.nodeID, Session: a.servers.lastSession, Hello: hello}
 	a.servers.sessions[a.nodeID] = &session{id: opened.Session, toLeader: []controller.Event{opened}}

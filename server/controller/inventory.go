@@ -4,30 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
-
-// filterNodeByVersion adapts a node report to the cluster's state version. Before
-// stateversion.Departure, a departing node is marked as unfit. Before stateversion.Hooks, so is a node
-// whose prolog or epilog has failed.
-func (c *Controller) filterNodeByVersion(n *pb.Node) *pb.Node {
-	undrained := n.GetDeparture() != nil && !c.st.Supports(stateversion.Departure)
-	hookFailed := n.GetHookFailure() != nil && n.HookFailure.Hook != pb.Hook_HOOK_HEALTH_CHECK && !c.st.Supports(stateversion.Hooks)
-	if n == nil || !undrained && !hookFailed {
-		return n
-	}
-	n = proto.CloneOf(n)
-	if undrained && n.Unfit == "" {
-		n.Unfit = "the host is about to shut down"
-	}
-	if hookFailed && n.Unfit == "" {
-		n.Unfit = n.HookFailure.Message
-	}
-	return n
-}
 
 // reportInventory queues an agent's description of its node.
 func (c *Controller) reportInventory(s *session, n *pb.Node) {
@@ -41,7 +19,6 @@ func (c *Controller) queueRegistration(s *session, kind reportKind, reports []*p
 	node := withOrphans(s.inventory, s.unlistedOrphans)
 	c.trackNetworkGroup(s)
 	node = withNetworkGroup(node, c.networks.Group(s.node))
-	node = c.filterNodeByVersion(node)
 	node = c.markOutdatedAgent(s, node)
 	c.reports.add(&queuedReport{node: s.node, session: s.id, kind: kind, register: node, listedOrphans: s.inventory.GetStrays(), reports: reports})
 }
