@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
@@ -76,7 +78,7 @@ func pageSize(limit int32) (int, error) {
 // also has the allocations and the latest sample.
 func (s *clusterService) buildNodeView(ctx context.Context, content *state.ContentIndex, n *pb.Node, detail bool) *pb.NodeView {
 	st := content.State()
-	v := &pb.NodeView{Node: n, Account: st.Account(n.Id), SandboxProblem: securitycheck.SandboxProblem(n)}
+	v := &pb.NodeView{Node: redactTaskIDs(ctx, n), Account: st.Account(n.Id), SandboxProblem: securitycheck.SandboxProblem(n)}
 	for t := range st.NodeTasks(n.Id) {
 		v.Tasks++
 		if a := st.Allocation(t.Id); a != nil && detail {
@@ -145,6 +147,23 @@ func (s *clusterService) GetStatus(ctx context.Context, req *pb.GetStatusRequest
 		status.Events = auth.FilterVisibleEvents(ctx, st.ClusterEvents())
 	}
 	return status, nil
+}
+
+// redactTaskIDs returns a node without the IDs of its ended and orphaned tasks, unless the caller may manage nodes.
+// The IDs contain job names, which can belong to any team.
+func redactTaskIDs(ctx context.Context, n *pb.Node) *pb.Node {
+	ids := len(n.MergedTasks) + len(n.Strays) + len(n.LocalData.GetUnstoredTaskIds()) + len(n.LocalData.GetDeletedFiles())
+	if ids == 0 || auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "") {
+		return n
+	}
+	n = proto.CloneOf(n)
+	n.MergedTasks = nil
+	n.Strays = nil
+	if n.LocalData != nil {
+		n.LocalData.UnstoredTaskIds = nil
+		n.LocalData.DeletedFiles = nil
+	}
+	return n
 }
 
 // redactContentNames removes the names from a summary, which may be nil, unless the caller may

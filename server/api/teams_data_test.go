@@ -2,7 +2,10 @@ package api
 
 import (
 	"crypto/sha256"
+	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -111,4 +114,18 @@ func TestJobCanPublishOutputsAfterOwnershipTransfer(t *testing.T) {
 	c.mustSucceed(c.accessClient("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "train", Person: "nina"}))
 	c.mustSucceed(nil, c.publishOutput(job, "model"))
 	c.wantError(c.publishOutput(job, "base"), denied, "limited to the member role")
+}
+
+func TestNodeListNamesTasksOnlyToNodeOperators(t *testing.T) {
+	c := newTeamCluster(t)
+	node := proto.CloneOf(c.f.State().Node("n-1"))
+	node.LocalData = &pb.LocalData{UnstoredTasks: 1, UnstoredTaskIds: []string{"merger-1.e1.r0"}}
+	node.Strays = []*pb.Stray{{TaskId: "merger-2.e1.r0"}}
+	c.mustApply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: node}}})
+	for user, want := range map[string]int{"rita": 0, "nina": 2} {
+		nodes, err := c.clusterClient(user).ListNodes(c.ctx, &pb.ListNodesRequest{})
+		if got := strings.Count(nodes.String(), "merger"); err != nil || got != want {
+			t.Errorf("ListNodes() as %s names %d tasks (error: %v), want %d", user, got, err, want)
+		}
+	}
 }
