@@ -32,7 +32,7 @@ var (
 func TestOnlyTheTableOfReleasesNamesCommits(t *testing.T) {
 	for _, page := range readAllPages(t) {
 		for i, line := range strings.Split(page.Text, "\n") {
-			if page.Path == "docs/admin/upgrade.md" && releaseRowPattern.MatchString(line) {
+			if page.Path == "CHANGELOG.md" && releaseRowPattern.MatchString(line) {
 				continue
 			}
 			for _, match := range commitPattern.FindAllStringSubmatch(line, -1) {

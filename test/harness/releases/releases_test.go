@@ -11,8 +11,8 @@ import (
 	"llmos/fsm"
 )
 
-func TestManualListsEveryRelease(t *testing.T) {
-	const page = "../../../docs/admin/upgrade.md"
+func TestChangelogListsEveryRelease(t *testing.T) {
+	const page = "../../../CHANGELOG.md"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
