@@ -76,32 +76,44 @@ func (s *Server) raiseVersionBeforeServing(ctx context.Context) error {
 	case !isUnsupported:
 		return nil
 	}
-	if id := s.findOutdatedServer(ctx); id != "" {
-		s.log.Warn("a server is too old for a rolling upgrade, so it stays the leader; upgrade that server", "server", id)
-		return errors.Join(errOutdatedServer, s.raft.TransferLeadership(id))
+	if err := s.checkVotersSupportRaise(ctx, members); err != nil {
+		return err
 	}
 	return s.proposeVersionRaise(ctx, compat.PreviousRelease, "")
 }
 
-var errOutdatedServer = errors.New("another server is older than the previous release")
+var (
+	errOutdatedServer = errors.New("another server is older than the previous release")
+	errUnknownServers = errors.New("fewer than a quorum of the servers have reported their release")
+)
 
-// findOutdatedServer returns the ID of a reachable server that is older than the previous release, or "".
-// Such a server would stop at a raise of the state version, and the cluster could lose its quorum.
-func (s *Server) findOutdatedServer(ctx context.Context) string {
-	peers := s.peerServers()
-	for _, id := range peers.IDs() {
-		conn, err := peers.Dial(id)
+// checkVotersSupportRaise returns an error unless a quorum of the voters reports the previous release or a later one.
+// An older server would stop at a raise of the state version, and the cluster could lose its quorum.
+// If a reachable voter is older, checkVotersSupportRaise transfers the leadership to that voter.
+func (s *Server) checkVotersSupportRaise(ctx context.Context, members []autopilot.Member) error {
+	others := autopilot.OtherVoters(members, s.ServerID())
+	supporters := 1 // this server
+	for _, id := range others {
+		conn, err := s.peerServers().Dial(id)
 		if err != nil {
 			continue
 		}
 		callCtx, cancel := context.WithTimeout(ctx, statusTimeout)
 		status, err := pb.NewClusterServiceClient(conn).GetStatus(callCtx, &pb.GetStatusRequest{Local: true})
 		cancel()
-		if err == nil && status.StateVersionKnown < compat.PreviousRelease {
-			return id
+		if err != nil {
+			continue
 		}
+		if status.StateVersionKnown < compat.PreviousRelease {
+			s.log.Warn("a server is too old for a rolling upgrade, so it stays the leader; upgrade that server", "server", id)
+			return errors.Join(errOutdatedServer, s.raft.TransferLeadership(id))
+		}
+		supporters++
 	}
-	return ""
+	if voters := len(others) + 1; supporters <= voters/2 {
+		return errUnknownServers
+	}
+	return nil
 }
 
 // raiseVersionIfDue raises the state version once the automatic upgrade delay has passed and nothing blocks the upgrade.

@@ -29,7 +29,6 @@ const (
 	ArrayIndices      = 6 // explicit array indices, and per-index dependencies and output names
 	GPUCharging       = 6 // tasks are charged for GPU capacity that they make unusable
 	JobTotals         = 6 // lifetime job totals and the time of the last backup
-	KeyRing           = 6 // the key ring and key rotation
 	LargeQueue        = 6 // a limit of more than a million unfinished jobs
 	MemoryCheckpoints = 6 // checkpoints that are kept in memory
 	NodeKeys          = 6 // agent key hashes in node records
@@ -88,14 +87,12 @@ const (
 	Hooks            = 8 // drains for failed site hooks and for rolling maintenance
 	JobControl       = 8 // job numbers, singleton jobs, requeue, start times and Slurm jobs
 	MultiTeam        = 8 // the setting security.multi_team
-	NodeQueues       = 8 // join tokens that limit their nodes to queues
 	Notifications    = 8 // notification destinations, the outbox and JobSpec.notify
 	// Origins adds the origin of artifact versions and the nodes' sandbox reports. Each queue owns the
 	// artifact names below the queue's name.
 	Origins       = 8
 	Evaluations   = 8 // JobSpec.each_checkpoint
 	OwnedServices = 8 // services that a job owns
-	Ray           = 8 // framework: ray
 	// RelayedReplicas adds Node.behind_nat, and allows replicas on nodes that accept no inbound
 	// connections.
 	RelayedReplicas = 8
@@ -109,11 +106,8 @@ const (
 	ArrayStart  = 9 // Job.copies_started, and dependencies on the start of an array
 	NiceChanges = 9 // SlurmChange.nice
 	ArrayResume = 9 // each element of an array resumes from the same index of another array
-	AutoMetrics = 9 // JobSpec.act_on_auto_metrics and MetricSummary.automatic
 	BestRuns    = 9 // a sweep's tags and the inputs of its dependents come from the best run
 	CrashLoops  = 9 // ServiceStatus.crashes, and the event and the notification for a crash loop
-	// DeliveryPauses stores the pause that a notification's receiver has requested.
-	DeliveryPauses = 9
 	// IndirectNotifications reports a failed dependency and a rejected cron run as failures, and sends
 	// the warnings of array elements and inner jobs to the subscribers of their owner.
 	IndirectNotifications = 9
@@ -131,8 +125,6 @@ const (
 	JobHookLimit = 9
 	// WrittenFiles stores the files that tasks write, and does not retry a job whose output is missing.
 	WrittenFiles = 9
-	// LostResume fails a pending job that resumes from a lost checkpoint.
-	LostResume = 9
 	// WeightsAsContent replicates the current weights of a service, adopts loaded weights after a restore,
 	// and returns to the initial weights when a job starts again from the beginning.
 	WeightsAsContent = 9
@@ -155,19 +147,14 @@ const (
 
 // State version 10.
 const (
-	ArrayOutputs   = 10 // the versions of an array's indices form one input
-	DropOldestSave = 10 // at the limit of checkpoint shards, the oldest step is deleted and the new save is stored
-	// FewerReplicas adds ServiceStatus.allow_fewer_replicas. Without that field, a rollout keeps the
-	// ready replicas that it cannot replace.
-	FewerReplicas     = 10
+	ArrayOutputs      = 10 // the versions of an array's indices form one input
+	DropOldestSave    = 10 // at the limit of checkpoint shards, the oldest step is deleted and the new save is stored
 	HookEvidence      = 10 // Job.hook_evidence and Node.prolog_history decide about holds and repeated drains
-	JobDeletion       = 10 // users delete finished jobs
 	LateRejections    = 10 // the rejected checkpoint of an earlier attempt is recorded as an event
 	NetworkGroups     = 10 // Node.network_group, which allows gangs on outbound-only nodes that reach each other
 	NodeAddresses     = 10 // nodes report their IP addresses
 	PersonalKeys      = 10 // AccessKey.personal, for the API keys of members and tasks
 	ReleaseAwaitsLogs = 10 // the release of a pool's ready node is rejected until the node has counted its logs
-	RequestDigests    = 10 // SubmitJob.request_digests, by which a request with another spec can repeat an earlier request
 	// RestoredSaves matches the saves that ranks have restored, and lets a rank that has succeeded
 	// contribute its last part to later steps.
 	RestoredSaves   = 10

@@ -4,15 +4,15 @@ import (
 	"slices"
 	"testing"
 
+	"llmos/fsm"
 	"llmos/fsm/state"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
 func TestReservationOmitsNodesLimitedToOtherQueues(t *testing.T) {
 	for queue, want := range map[string][]string{"": {"any", "blue", "red"}, "blue": {"any", "blue"}, "green": {"any"}} {
 		x := state.Begin(state.New(), 1, dayMS)
-		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: stateversion.NodeQueues})
+		x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: fsm.StateVersion})
 		for id, queues := range map[string][]string{"any": nil, "blue": {"blue"}, "red": {"red"}} {
 			if f := x.PutNode(&pb.Node{Id: id, Name: id, State: pb.NodeState_NODE_STATE_READY, Queues: queues}); f != nil {
 				t.Fatalf("PutNode() = %v, want no fault", f)
