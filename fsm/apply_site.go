@@ -169,3 +169,10 @@ func (a *applier) inheritSiteRun(array *pb.Job) *pb.Fault {
 	}
 	return nil
 }
+
+// isSiteLeftOut reports whether a job is a site that has missed too many rounds. Each retry would fail at its start.
+func (a *applier) isSiteLeftOut(job *pb.Job) bool {
+	owner, index := state.SiteOf(a.txn, job)
+	missed := rounds.FindSite(a.txn.SiteRun(owner.Id), index).GetMissedRounds()
+	return missed >= rounds.MaxMissedRounds && a.txn.Supports(stateversion.LeftOutSites)
+}

@@ -109,6 +109,8 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 			return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, why)
 		}
 		return a.requeueJob(job, attempt)
+	case a.isSiteLeftOut(job):
+		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, attempt.ExitCode, why)
 	case a.restartsInPlace(job, attempt):
 		return a.requeueJob(job, attempt)
 	case job.RetriesLeft > 0:

@@ -15,6 +15,8 @@ const (
 	MaxSites = 64
 	// MaxParts limits the processes of a site.
 	MaxParts = 4096
+	// MaxMissedRounds is the number of missed rounds in a row after which a site is not retried. The SDK has the same limit.
+	MaxMissedRounds = 6
 	// SnapshotInterval is the number of rounds from one snapshot to the next.
 	SnapshotInterval = 10
 	// MaxStoredRounds limits the rounds that a run keeps while its snapshots are delayed. At the limit, the

@@ -184,6 +184,7 @@ const (
 	// when a job succeeds, and fails a job whose input would omit the output of a dependency.
 	CompleteOutputs = 11
 	GuardedReplicas = 11 // a new replica has a guard port, through which the gateways and the service's owner connect
+	LeftOutSites    = 11 // a site that has missed too many rounds is not retried
 	TaskUmask       = 11 // RoleSpec.umask
 	LastingResults  = 11 // the checkpoints and written files of a finished job do not expire, and an event records each deletion
 	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user

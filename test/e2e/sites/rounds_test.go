@@ -67,8 +67,8 @@ func TestSlowSiteStopsDelayingTheOthers(t *testing.T) {
 	array := c.submit(twoSites+", retries: 2", "known.py", "slow", "10")
 	slow := c.awaitEnd(siteJob(array, 1)).Job
 	site := c.awaitRound(array, 1).Sites[1]
-	if slow.Epoch != 3 || site.Epoch != 2 || site.MissedRounds != 6 {
-		t.Errorf("attempt %d of %d has joined last, after %d missed rounds; want 2, 3 and 6", site.Epoch, slow.Epoch, site.MissedRounds)
+	if slow.Epoch != 2 || site.Epoch != 2 || site.MissedRounds != 6 {
+		t.Errorf("attempt %d of %d has joined last, after %d missed rounds; want 2, 2 and 6", site.Epoch, slow.Epoch, site.MissedRounds)
 	}
 	c.checkOutput("left out of 6 rounds in a row, because its contribution did not arrive in time", "logs", slow.Id)
 }

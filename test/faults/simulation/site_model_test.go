@@ -20,7 +20,7 @@ import (
 // A site fails after these numbers of missed rounds in a row.
 const (
 	missedRoundsBeforeRestart = 3
-	maxMissedRounds           = 6
+	maxMissedRounds           = rounds.MaxMissedRounds
 )
 
 type sitePhase string

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"llmos/fsm/rounds"
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -55,6 +56,9 @@ func (c *cluster) checkSlowSiteStopsDelayingOthers() {
 	}
 	if s := slow(); s.GetMissedRounds() != maxMissedRounds {
 		c.Failf("the slow site is %v, want %d missed rounds", s, maxMissedRounds)
+	}
+	if job := c.State().Job(state.ChildJobID(id, 1)); job.GetState() != pb.JobState_JOB_STATE_FAILED {
+		c.Failf("the slow site's job is %s, want it failed without further retries", job.GetState())
 	}
 	c.commitText(`stop_job {job_id: %q}`, id)
 }
