@@ -176,7 +176,8 @@ func TestAgentJoinsRunsTaskAndRestarts(t *testing.T) {
 		node.GetCpuMilli() <= 0 || node.GetMemoryBytes() <= 0 || node.GetPortMin() != defaultPortMin || p.hello.GetClusterId() != c.id {
 		t.Fatalf("the agent sent the hello %v, want node n1 of cluster %s with an ID, an address, a boot ID, CPUs, memory, 2 devices and the default ports", p.hello, c.id)
 	}
-	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{Protocol: compat.ProtocolVersion, ClusterId: c.id, HeartbeatMs: 100, ServerAddrs: []string{c.addr}}}}
+	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{
+		Protocol: compat.ProtocolVersion, ClusterId: c.id, HeartbeatMs: 100, ServerAddrs: []string{c.addr}}}}
 	gate := filepath.Join(t.TempDir(), "gate")
 	if err := syscall.Mkfifo(gate, 0o600); err != nil {
 		t.Fatal(err)
@@ -195,7 +196,8 @@ func TestAgentJoinsRunsTaskAndRestarts(t *testing.T) {
 	if p.hello.GetNode().GetId() != id || len(p.hello.GetTasks()) != 1 || p.hello.GetTasks()[0].GetState() != stateRunning || p.hello.GetSeenIndex() != 10 {
 		t.Fatalf("the restarted agent sent the hello %v, want node %s with 1 running task and seen index 10", p.hello, id)
 	}
-	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{Protocol: compat.ProtocolVersion, ClusterId: c.id, HeartbeatMs: 100}}}
+	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{
+		Protocol: compat.ProtocolVersion, ClusterId: c.id, HeartbeatMs: 100}}}
 	p.sendDesiredState(11, true, work)
 	type result struct {
 		data string

@@ -106,7 +106,8 @@ func startFakeServer(t *testing.T) (*fakeServer, string) {
 }
 
 func (p *fakeSession) sendWelcome(addrs ...string) {
-	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{Protocol: compat.ProtocolVersion, ClusterId: "c-1", LeaderId: "s-1", HeartbeatMs: 30, ServerAddrs: addrs}}}
+	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{
+		Protocol: compat.ProtocolVersion, ClusterId: "c-1", LeaderId: "s-1", HeartbeatMs: 30, ServerAddrs: addrs}}}
 }
 
 func (p *fakeSession) sendDesiredState(index uint64, full bool, assignments ...*pb.Assignment) {
@@ -283,7 +284,8 @@ func TestAgentRejectsServerOfOtherCluster(t *testing.T) {
 	r := newTestAgent(t, t.TempDir())
 	startSessionManager(t, r, &serverAddrBook{joinAddrs: []string{addr}})
 	p := waitForSession(t, server)
-	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{Protocol: compat.ProtocolVersion, ClusterId: "c-other", HeartbeatMs: 1000}}}
+	p.out <- &pb.ServerMessage{Message: &pb.ServerMessage_Welcome{Welcome: &pb.Welcome{
+		Protocol: compat.ProtocolVersion, ClusterId: "c-other", HeartbeatMs: 1000}}}
 	p.sendDesiredState(1, true, shellTask(firstTaskID, "echo ran"))
 	waitForSession(t, server)
 	if known, _ := r.journal.Assignments(); len(known) != 0 {

@@ -191,7 +191,8 @@ func (e *taskExit) saveWrittenFiles(ctx context.Context) {
 func pullHint(a *pb.Assignment) string {
 	task := a.GetTask()
 	if a.GetAttempt().GetWorldSize() > 1 {
-		return fmt.Sprintf("to download the files, run this command for each rank: llmos pull --rank %d %s", task.GetRank(), task.GetJobId())
+		return fmt.Sprintf("to download the files, run this command for each rank: llmos pull --rank %d %s",
+			task.GetRank(), task.GetJobId())
 	}
 	return "to download the files that the job wrote, run: llmos pull " + task.GetJobId()
 }

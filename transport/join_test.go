@@ -162,7 +162,8 @@ func TestJoinTokenIsNotSentToPeerThatIsNotServer(t *testing.T) {
 	thief := &fakeJoinServer{ca: authority, record: record}
 	addr := serveGRPC(t, newMemberCredentials(t, authority, agentRole, "n-9"), &fakeJoinService{join: thief.handleJoin})
 	_, err = transport.Join(newTimeoutContext(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agentRole, MemberID: "n-1"})
-	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(f.Fault.Message, "the agent at "+addr) {
+	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED ||
+		!strings.Contains(f.Fault.Message, "the agent at "+addr) {
 		t.Errorf("Join() through an agent returned %v, want a DENIED error that names the agent", err)
 	}
 	if n := thief.requestCount(); n != 0 {

@@ -93,7 +93,8 @@ func (x *arrayInput) checkPathsAreListed() error {
 	if at < 0 || !x.dividesCommonDir() {
 		return nil
 	}
-	return fmt.Errorf("cannot give each path of input %s to one task, because the output of index %d has symbolic links or very many files; "+
+	return fmt.Errorf("cannot give each path of input %s to one task, "+
+		"because the output of index %d has symbolic links or very many files; "+
 		byIndexHint, x.output.Artifact, x.merger.Parts[at].Index)
 }
 

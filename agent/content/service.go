@@ -144,7 +144,8 @@ func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (
 	}
 	uploader := req.GetUploaderId()
 	if uploader != "" && !s.manager.Store.HasProof(d, uploader) { // the error must not reveal whether the node stores the content
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no recent upload of this content from you", s.manager.site.NodeName).
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND,
+			"node %s has no recent upload of this content from you", s.manager.site.NodeName).
 			Hint("upload the files with llmos data push")
 	}
 	if !s.manager.Store.Has(d) {

@@ -67,7 +67,8 @@ func upgradeBlocker(current uint32, servers []ServerVersion) string {
 	}
 	for _, s := range servers {
 		if s.MaxStateVersion <= current {
-			return fmt.Sprintf("server %s at %s runs llmos %s, which supports only state versions up to %d", s.ID, s.Addr, s.BinaryVersion, s.MaxStateVersion)
+			return fmt.Sprintf("server %s at %s runs llmos %s, which supports only state versions up to %d",
+				s.ID, s.Addr, s.BinaryVersion, s.MaxStateVersion)
 		}
 	}
 	return ""

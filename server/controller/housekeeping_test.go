@@ -47,7 +47,8 @@ func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 		}
 		before, old, arrays := New(Config{MaxRetainedJobs: 8, JobRetention: time.Hour}, x.Commit(), 0).findExpiredJobs()
 		if !slices.Equal(arrays, c.arrays) || old != c.old || before > 10 {
-			t.Errorf("%s: findExpiredJobs() = cutoff %d, arrays %v, %d jobs; want arrays %v and %d jobs, and a cutoff of at most 10", c.name, before, arrays, old, c.arrays, c.old)
+			t.Errorf("%s: findExpiredJobs() = cutoff %d, arrays %v, %d jobs; want arrays %v and %d jobs, and a cutoff of at most 10",
+				c.name, before, arrays, old, c.arrays, c.old)
 		}
 	}
 }

@@ -42,7 +42,8 @@ func (m *Monitor) Explain(st *state.State, j *pb.Job, now time.Duration) *pb.Exp
 	if x == nil && g.enforced && len(unbound) > 0 {
 		return &pb.Explanation{Reason: fmt.Sprintf("fast failure detection (lease) is inactive for %s, such as rank %d on %s: the job's other nodes do not respond to heartbeats",
 			humanize.Plural(len(unbound), "rank"), unbound[0].number, st.Node(unbound[0].node).GetName()),
-			Remedy: "allow UDP traffic between the nodes; until then, llmos waits for the lost_after timeout before replacing an unreachable node"}
+			Remedy: "allow UDP traffic between the nodes; " +
+				"until then, llmos waits for the lost_after timeout before replacing an unreachable node"}
 	}
 	return x
 }

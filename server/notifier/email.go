@@ -122,7 +122,8 @@ func (s *Sender) newMailClient(conn net.Conn, address, hostName string) (*mail.C
 	}
 	local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
 	dial := func(context.Context, string, string) (net.Conn, error) { return conn, nil }
-	return mail.NewClient(host, mail.WithDialContextFunc(dial), mail.WithTimeout(sendTimeout), mail.WithHELO(smtpClientName(hostName, local)),
+	return mail.NewClient(host, mail.WithDialContextFunc(dial), mail.WithTimeout(sendTimeout),
+		mail.WithHELO(smtpClientName(hostName, local)),
 		mail.WithTLSConfig(config), mail.WithTLSPolicy(startTLS), mail.WithoutNoop(), mail.WithoutRset())
 }
 

@@ -21,7 +21,8 @@ const (
 var reachableByRanks = &scheduler.NodeExpr{
 	Not:         &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkGroup}},
 	Description: "tasks accept inbound connections from ranks on other nodes (not required with --within node)",
-	Remedy:      "ask a cluster operator to add a node that accepts inbound connections, or to allow inbound connections to an existing node",
+	Remedy: "ask a cluster operator to add a node that accepts inbound connections, " +
+		"or to allow inbound connections to an existing node",
 }
 
 func addReachabilityLabels(n *pb.Node, labels map[string]string) {

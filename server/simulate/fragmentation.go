@@ -42,7 +42,9 @@ func typicalTaskMix(jobs []*simulatedJob) []taskShape {
 		counts[key] += j.trace.Tasks
 		total += j.trace.Tasks
 	}
-	keys := slices.SortedFunc(maps.Keys(counts), func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) })
+	keys := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
+		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b))
+	})
 	var mix []taskShape
 	sum := 0
 	for _, k := range keys {

@@ -58,7 +58,8 @@ func (f *activeFetch) downloadFrom(ctx context.Context, worker *sourceWorker) (m
 // dial opens a connection to a source. The caller must call download on the result.
 func (f *activeFetch) dial(ctx context.Context, source Source, stripe bool) (in *downloadConn, manifestBytes int64, err error) {
 	f.mu.Lock()
-	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load(), HeaderTags: !f.fullTags, AcceptsStripes: !stripe, Stripe: stripe}
+	hello := &pb.BulkHello{Ticket: f.request.Ticket, Background: !f.foreground.Load(), HeaderTags: !f.fullTags,
+		AcceptsStripes: !stripe, Stripe: stripe}
 	if base := f.request.Base; base != (chunk.Digest{}) {
 		hello.BaseSha256 = base[:]
 	}

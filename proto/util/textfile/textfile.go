@@ -86,7 +86,8 @@ func (n *normalizer) Transform(dst, src []byte, atEOF bool) (nDst, nSrc int, err
 			nDst++
 			n.line++
 		case c == 0:
-			return nDst, nSrc, invalidLineError(n.line, "the file contains a null byte, so it is binary, or UTF-16 without a byte order mark").
+			return nDst, nSrc, invalidLineError(n.line,
+				"the file contains a null byte, so it is binary, or UTF-16 without a byte order mark").
 				Hint("save the file as plain text in UTF-8; save a spreadsheet as CSV")
 		case c == utf8.RuneError && !atEOF && !utf8.FullRune(src[nSrc:]):
 			return nDst, nSrc, transform.ErrShortSrc

@@ -63,7 +63,8 @@ const (
 	notUTF8  = ": the file is not valid UTF-8 (hint: save the file as plain text in UTF-8)"
 	nullByte = ": the file contains a null byte, so it is binary, or UTF-16 without a byte order mark " +
 		"(hint: save the file as plain text in UTF-8; save a spreadsheet as CSV)"
-	badUTF16 = ": the file is UTF-16, and is truncated or contains an invalid character (hint: correct the line, and save the file as UTF-8)"
+	badUTF16 = ": the file is UTF-16, and is truncated or contains an invalid character " +
+		"(hint: correct the line, and save the file as UTF-8)"
 )
 
 func TestInvalidTextErrorNamesLineAndFix(t *testing.T) {
