@@ -2,7 +2,6 @@ package controller
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -187,11 +186,10 @@ func (c *Controller) predictMemoryExhaustion(e *jobEntry, nowMS int64) (reason s
 		return "", false
 	}
 	age := float64(nowMS-e.attempt.PlacedMs) / 1000
-	demand := usageforecast.JobDemand{Job: e.job.Id, Curve: series, Finish: math.Inf(1)}
-	x := usageforecast.PredictExhaustion(limit, []usageforecast.JobDemand{demand}, age, exhaustionLeadMS/1000, age+2*exhaustionLeadMS/1000)
-	if math.IsInf(x.Soonest, 1) || x.Soonest > age+exhaustionLeadMS/1000 {
+	exhaustedAt, ok := series.PredictExhaustion(limit, age, age+2*exhaustionLeadMS/1000)
+	if !ok || exhaustedAt > age+exhaustionLeadMS/1000 {
 		return "", false
 	}
 	return fmt.Sprintf("the job's memory usage is growing by %.0f MiB per hour and would exceed the requested %.0f MiB in %.0f s",
-		series.FittedLine().Slope*3600/(1<<20), limit/(1<<20), max(0, x.Soonest-age)), true
+		series.FittedLine().Slope*3600/(1<<20), limit/(1<<20), exhaustedAt-age), true
 }

@@ -63,12 +63,12 @@ func forecastMethods() []forecastMethod {
 			return func(int, float64) forecast { return forecast{p, p} }
 		}},
 		{"llmos", func(tr usageSeries, _ []usageSeries) func(int, float64) forecast {
-			s, fed := usageforecast.NewSeries(usageforecast.Prior{Request: tr.request}), 0
+			s, fed := usageforecast.Series{}, 0
 			return func(seen int, ahead float64) forecast {
 				for ; fed < seen; fed++ {
 					s.Observe(tr.t[fed], tr.v[fed])
 				}
-				p := s.Predict(tr.t[seen-1] + ahead)
+				p := s.PredictWithRequest(tr.t[seen-1]+ahead, tr.request)
 				return forecast{p.Mean, p.Hi}
 			}
 		}},
@@ -244,7 +244,7 @@ func BenchmarkRealSeries(b *testing.B) {
 			tracks := readTraceSeries(b, filepath.Join(dir, f.file), f.request)
 			significant, turns := 0, 0
 			for _, tr := range tracks {
-				s := usageforecast.NewSeries(usageforecast.Prior{})
+				s := usageforecast.Series{}
 				for k := range tr.t {
 					s.Observe(tr.t[k], tr.v[k])
 				}

@@ -4,8 +4,8 @@
 //
 // Each fit uses recursive least squares with forgetting, detects phase changes and predicts with an
 // interval. If the slope is not significant, the prediction is flat, because most resources of a
-// training job do not grow. PredictExhaustion reports when a resource runs out and which jobs to
-// move. MaxBatchWithin sizes a scheduling pass to a time budget.
+// training job do not grow. PredictExhaustion reports when a resource runs out.
+// MaxBatchWithin sizes a scheduling pass to a time budget.
 //
 // The package is pure. Times are arguments, in seconds on the caller's clock.
 package usageforecast

@@ -37,17 +37,6 @@ func (m *PassCostModel) Predict(work float64) Prediction {
 	return newPrediction(mean, sigma)
 }
 
-// FittedLine returns the fit. Intercept is R0 in seconds, and Slope is g in seconds per unit of
-// work.
-func (m *PassCostModel) FittedLine() LinearFit {
-	f := LinearFit{Samples: m.fit.n, Sigma: math.Sqrt(m.fit.noise)}
-	if m.fit.n > 0 {
-		f.Slope, f.SlopeError = m.fit.slope/workScale, m.fit.slopeStdError()/workScale
-		f.Intercept = m.fit.level - m.fit.slope*m.fit.x
-	}
-	return f
-}
-
 // HasTrend reports whether the duration increases significantly with the work.
 func (m *PassCostModel) HasTrend() bool {
 	return m.fit.n >= warmupSamples && m.high > m.low && m.fit.slope > significantSlopeSigmas*m.fit.slopeStdError() && m.fit.slope > 0

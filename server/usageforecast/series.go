@@ -15,21 +15,9 @@ const (
 	replayBufferSize  = 16   // recent samples kept to initialize a new phase
 )
 
-// Prior is the initial estimate of a job's resource usage, from similar jobs and from the job's
-// request. A zero field means unknown.
-type Prior struct {
-	Level   float64 // usage at the job's start
-	Slope   float64 // change per hour
-	Spread  float64 // standard deviation of Level among similar jobs
-	Jobs    int     // number of jobs behind Level and Slope
-	Request float64 // the job's request, used as the upper bound before warm-up
-}
-
-// Series fits and predicts one job's usage of one resource. The zero value is ready to use, and
-// NewSeries adds a prior. Copies of a Series are independent. A Series is not safe for concurrent
-// use.
+// Series fits and predicts one job's usage of one resource. The zero value is ready to use.
+// Copies of a Series are independent. A Series is not safe for concurrent use.
 type Series struct {
-	prior       Prior
 	fit         rlsFit
 	phase       int     // number of phase changes so far
 	seriesStart float64 // time of the first sample, in seconds
@@ -58,9 +46,6 @@ func (d *cusumDetector) add(z float64) bool {
 	}
 	return d.sum > cusumThreshold
 }
-
-// NewSeries returns an empty series with prior p.
-func NewSeries(p Prior) Series { return Series{prior: p} }
 
 // Observe records value v at time t, in seconds. A sample is ignored if t is not later than the
 // previous sample, if v is negative, or if either number is not finite.
@@ -117,7 +102,6 @@ type LinearFit struct {
 	Slope      float64 // change per second: a, b or g
 	SlopeError float64 // standard error of the slope
 	Sigma      float64 // standard deviation of the residuals
-	Samples    int     // number of fitted samples, which are those since the last change in trend
 	Rise       float64 // step height of a regular staircase; otherwise 0
 	Every      float64 // seconds between the steps of a regular staircase; otherwise 0
 }
@@ -125,7 +109,7 @@ type LinearFit struct {
 // FittedLine returns the line of the current phase, whether or not the slope is significant. For a
 // regular staircase, it returns the line through the starts of the steps.
 func (s *Series) FittedLine() LinearFit {
-	f := LinearFit{Sigma: math.Sqrt(s.fit.noise), Samples: s.fit.n}
+	f := LinearFit{Sigma: math.Sqrt(s.fit.noise)}
 	if s.fit.n > 0 {
 		f.Slope, f.SlopeError = s.fit.slope/secondsPerHour, s.fit.slopeStdError()/secondsPerHour
 		f.Intercept = s.fit.level - s.fit.slope*s.fit.x
@@ -163,15 +147,15 @@ func (s *Series) hasSignificantSlope() bool {
 }
 
 // Predict returns the usage at time t, in seconds. An active staircase is extrapolated step by
-// step. Otherwise, the prediction uses the prior before warm-up, with the request as the upper
-// bound. After warm-up, the prediction uses the fitted line if the slope is significant, or else a
+// step. Otherwise, the prediction is the observed mean with a wide margin before warm-up.
+// After warm-up, the prediction uses the fitted line if the slope is significant, or else a
 // constant level.
 func (s *Series) Predict(t float64) Prediction {
 	switch {
 	case s.isActiveStaircase():
 		return s.predictStaircase(t)
 	case !s.IsWarmedUp():
-		return s.predictFromPrior(t)
+		return s.predictBeforeWarmup()
 	case s.hasSignificantSlope():
 		mean, sigma := s.fit.predictAt(t / secondsPerHour)
 		return newPrediction(mean, sigma)
@@ -190,23 +174,10 @@ func (s *Series) predictLevel(t float64) Prediction {
 	return i
 }
 
-// predictFromPrior predicts with the prior's slope, starting from the observed mean if there are
-// samples and otherwise from the prior's level.
-func (s *Series) predictFromPrior(t float64) Prediction {
-	mean, slope := s.prior.Level, 0.0
-	if s.prior.Jobs > 0 {
-		slope = s.prior.Slope
-	}
-	from := 0.0
-	if s.count > 0 {
-		mean, from = s.level.mean, s.lastSampleTime()
-	}
-	mean += slope * (t - from) / secondsPerHour
-	i := newPrediction(mean, max(s.prior.Spread, s.level.stdDev(), coldStartMargin/quantile99*mean))
+// predictBeforeWarmup predicts the observed mean, with an upper bound above the observed peak.
+func (s *Series) predictBeforeWarmup() Prediction {
+	mean := s.level.mean
+	i := newPrediction(mean, max(s.level.stdDev(), coldStartMargin/quantile99*mean))
 	i.Hi = max(i.Hi, s.level.peak*(1+noiseFloorRatio))
-	if s.prior.Request > 0 {
-		i.Hi = max(s.prior.Request, s.level.peak)
-		i.Mean, i.Lo = min(i.Mean, i.Hi), min(i.Lo, i.Hi)
-	}
 	return i
 }

@@ -39,7 +39,7 @@ func TestForecastExtrapolatesNoiselessLinearTrend(t *testing.T) {
 	for _, c := range []struct {
 		zero, slope, want float64
 	}{{10, 1, 110}, {10, 1, 110}, {10, 0.05, 15}} {
-		s := usageforecast.NewSeries(usageforecast.Prior{})
+		s := usageforecast.Series{}
 		for T := 0.0; T <= 60; T++ {
 			s.Observe(T, c.zero+c.slope*T)
 		}
@@ -59,7 +59,7 @@ func TestForecastRecoversLinearTrendFromNoise(t *testing.T) {
 		growth := rapid.Float64Range(0.5, 50).Draw(t, "growth per hour, of zero")
 		share := rapid.Float64Range(0, 0.02).Draw(t, "noise, of zero")
 		draw := newNoiseSource(rapid.Uint64().Draw(t, "seed"))
-		s := usageforecast.NewSeries(usageforecast.Prior{})
+		s := usageforecast.Series{}
 		end := observeSamples(&s, 240, func(x float64) float64 {
 			return zero*(1+growth*x/hour) + zero*share*draw()
 		})
@@ -75,7 +75,7 @@ func TestForecastRecoversLinearTrendFromNoise(t *testing.T) {
 
 func TestForecastFitsTrendAtAnySampleInterval(t *testing.T) {
 	for _, gap := range []float64{0.01, 1, minute, hour, 24 * hour, 30 * 24 * hour} {
-		s := usageforecast.NewSeries(usageforecast.Prior{})
+		s := usageforecast.Series{}
 		for i := range 60 {
 			s.Observe(float64(i)*gap, 10+float64(i))
 		}
@@ -91,7 +91,7 @@ func TestFlatNoisySeriesRarelyShowsTrend(t *testing.T) {
 	falseTrends, passed, trials := 0, 0, 200
 	for seed := range trials {
 		draw := newNoiseSource(uint64(seed))
-		s := usageforecast.NewSeries(usageforecast.Prior{})
+		s := usageforecast.Series{}
 		end := observeSamples(&s, 300, func(float64) float64 { return 100 + 3*draw() })
 		if s.HasTrend() {
 			falseTrends++
@@ -114,7 +114,7 @@ func TestAutocorrelatedNoiseRarelyShowsTrend(t *testing.T) {
 	wrong, trials := 0, 200
 	for seed := range trials {
 		draw, x := newNoiseSource(uint64(seed)), 0.0
-		s := usageforecast.NewSeries(usageforecast.Prior{})
+		s := usageforecast.Series{}
 		observeSamples(&s, 400, func(float64) float64 {
 			x = 0.8*x + draw()
 			return 100 + x
@@ -130,7 +130,7 @@ func TestAutocorrelatedNoiseRarelyShowsTrend(t *testing.T) {
 
 func TestSingleOutlierDoesNotChangeForecast(t *testing.T) {
 	draw := newNoiseSource(7)
-	s := usageforecast.NewSeries(usageforecast.Prior{})
+	s := usageforecast.Series{}
 	end := observeSamples(&s, 200, func(x float64) float64 { return 100 + 10*x/hour + draw() })
 	before := s.Predict(end + hour)
 	s.Observe(end+sampleInterval, 10_000)
@@ -143,7 +143,7 @@ func TestSingleOutlierDoesNotChangeForecast(t *testing.T) {
 
 func TestForecastDetectsEndOfWarmUp(t *testing.T) {
 	draw := newNoiseSource(3)
-	s := usageforecast.NewSeries(usageforecast.Prior{})
+	s := usageforecast.Series{}
 	end := observeSamples(&s, 400, func(x float64) float64 {
 		if x < 200*sampleInterval { // Usage grows quickly during the warm-up.
 			return 10 + 60*x/hour + 0.5*draw()
@@ -164,7 +164,7 @@ func TestForecastDetectsEndOfWarmUp(t *testing.T) {
 func TestForecastHandlesStepwiseGrowth(t *testing.T) {
 	draw := newNoiseSource(5)
 	stairs := func(x float64) float64 { return 5 + 20*math.Floor(x/(10*minute)) }
-	s := usageforecast.NewSeries(usageforecast.Prior{})
+	s := usageforecast.Series{}
 	end := observeSamples(&s, 150, func(x float64) float64 { return stairs(x) + 0.05*draw() })
 	if !s.HasTrend() {
 		t.Fatal("HasTrend() for stepwise growth = false, want true")
@@ -177,31 +177,11 @@ func TestForecastHandlesStepwiseGrowth(t *testing.T) {
 	}
 }
 
-func TestForecastUsesPriorWhenSamplesAreFew(t *testing.T) {
-	s := usageforecast.NewSeries(usageforecast.Prior{Level: 8, Slope: 2, Spread: 1, Jobs: 5, Request: 32})
-	if got := s.Predict(2 * hour); got.Mean != 12 || got.Hi != 32 {
-		t.Errorf("Predict() before any sample = %+v, want the prior's mean 12 and the request 32 as upper bound", got)
-	}
-	observeSamples(&s, 10, func(float64) float64 { return 20 })
-	if got := s.Predict(9*sampleInterval + hour); math.Abs(got.Mean-22) > 0.1 || got.Hi != 32 {
-		t.Errorf("Predict() after ten samples of 20 = %+v, want mean 22 and upper bound 32", got)
-	}
-	s.Observe(300, 40)
-	if got := s.Predict(300); got.Hi < 40 {
-		t.Errorf("Predict() after a sample above the request = %+v, want an upper bound of at least 40", got)
-	}
-	observeSamples(&s, 100, func(float64) float64 { return 20 })
-	none := usageforecast.NewSeries(usageforecast.Prior{})
-	if got := none.Predict(hour); got.Mean != 0 || got.Hi != 0 {
-		t.Errorf("Predict() without a prior or samples = %+v, want a zero mean and upper bound", got)
-	}
-}
-
 // TestPredictionBoundsAreFiniteAndOrdered feeds random samples, including NaN, infinite and
 // negative values. The prediction must remain finite, with Lo <= Mean <= Hi.
 func TestPredictionBoundsAreFiniteAndOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := usageforecast.NewSeries(usageforecast.Prior{Request: rapid.Float64Range(0, 1e9).Draw(t, "request")})
+		s := usageforecast.Series{}
 		x := 0.0
 		for range rapid.IntRange(0, 300).Draw(t, "samples") {
 			x += rapid.Float64Range(-10, 1e4).Draw(t, "gap")
@@ -223,7 +203,7 @@ func TestPredictionBoundsAreFiniteAndOrdered(t *testing.T) {
 func TestForecastIsIndependentOfUnit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seed, slope := rapid.Uint64().Draw(t, "seed"), rapid.Float64Range(0, 20).Draw(t, "slope")
-		a, b := usageforecast.NewSeries(usageforecast.Prior{}), usageforecast.NewSeries(usageforecast.Prior{})
+		a, b := usageforecast.Series{}, usageforecast.Series{}
 		draw := newNoiseSource(seed)
 		end := observeSamples(&a, 200, func(x float64) float64 { return 50 + slope*x/hour + draw() })
 		draw = newNoiseSource(seed)
@@ -240,7 +220,7 @@ func TestForecastIsIndependentOfUnit(t *testing.T) {
 // degrade the fit over 200,000 samples.
 func TestLongSeriesStaysNumericallyStable(t *testing.T) {
 	draw := newNoiseSource(11)
-	s := usageforecast.NewSeries(usageforecast.Prior{})
+	s := usageforecast.Series{}
 	end := observeSamples(&s, 200_000, func(x float64) float64 { return 50 + 0.5*x/hour + draw() })
 	want := 50 + 0.5*(end+hour)/hour
 	if got := s.Predict(end + hour); math.Abs(got.Mean-want) > 2 || got.Sigma > 6 {
@@ -249,7 +229,7 @@ func TestLongSeriesStaysNumericallyStable(t *testing.T) {
 }
 
 func TestCopiedSeriesSharesNoState(t *testing.T) {
-	a := usageforecast.NewSeries(usageforecast.Prior{})
+	a := usageforecast.Series{}
 	end := observeSamples(&a, 50, func(float64) float64 { return 5 })
 	b := a
 	b.Observe(end+1, 1000)
@@ -264,9 +244,20 @@ func BenchmarkObserve(b *testing.B) {
 	for i := range values {
 		values[i] = 100 + draw()
 	}
-	s := usageforecast.NewSeries(usageforecast.Prior{})
+	s := usageforecast.Series{}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		s.Observe(float64(i)*sampleInterval, values[i%len(values)])
+	}
+}
+
+func TestForecastHasWideMarginWhenSamplesAreFew(t *testing.T) {
+	var s usageforecast.Series
+	if got := s.Predict(hour); got.Mean != 0 || got.Hi != 0 {
+		t.Errorf("Predict() without samples = %+v, want a zero mean and upper bound", got)
+	}
+	observeSamples(&s, 5, func(float64) float64 { return 10 })
+	if got := s.Predict(hour); got.Mean != 10 || got.Hi < 11.9 {
+		t.Errorf("Predict() after 5 samples of 10 = %+v, want the mean 10 and a margin of 20%%", got)
 	}
 }
