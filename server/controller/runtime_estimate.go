@@ -45,7 +45,7 @@ func (c *Controller) predictNewJobRuntime(key predict.JobKey) predict.Prediction
 	}
 	p, known := n.byKey[key]
 	if !known {
-		p = c.history.PredictRuntime(key, 0, predict.Progress{}, 0)
+		p = c.history.PredictRuntime(key, 0, 0)
 		n.byKey[key] = p
 	}
 	return p
@@ -101,7 +101,7 @@ func (c *Controller) estimateRuntime(spec *pb.JobSpec, user string, ageMS int64)
 	if key, limit := runtimeHistoryKey(spec, user), spec.GetTimeLimitMs(); ageMS == 0 && limit == 0 {
 		p = c.predictNewJobRuntime(key)
 	} else {
-		p = c.history.PredictRuntime(key, ageMS, predict.Progress{}, limit)
+		p = c.history.PredictRuntime(key, ageMS, limit)
 	}
 	if expected := spec.GetExpectedMs(); expected > 0 && p.Jobs < minRunsToTrustHistory {
 		if ageMS < expected {

@@ -153,15 +153,3 @@ func (d RuntimeDistribution) Quantile(q float64) float64 {
 	}
 	return 0
 }
-
-// Mean returns E[T | T > age] in milliseconds, or 0 for an empty distribution.
-func (d RuntimeDistribution) Mean() float64 {
-	if d.total == 0 {
-		return 0
-	}
-	sum := 0.0
-	for i, v := range d.values {
-		sum += v * d.weights[i]
-	}
-	return sum / d.total
-}

@@ -61,7 +61,7 @@ func BenchmarkPhilly(b *testing.B) {
 			if len(all) < 100 {
 				continue
 			}
-			p := h.PredictRuntime(j.key, 0, noProgress, 0)
+			p := h.PredictRuntime(j.key, 0, 0)
 			n++
 			if j.runMS <= p.Q50 {
 				below50++

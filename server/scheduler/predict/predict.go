@@ -1,5 +1,5 @@
 // Package predict estimates job run times from finished jobs. RuntimeHistory predicts quantiles
-// from similar jobs, conditioned on the job's age, or from its reported progress. GittinsRanker
+// from similar jobs, conditioned on the job's age. GittinsRanker
 // orders jobs of unknown length by their Gittins index. Predictions order jobs and place
 // reservations; they never end a job.
 //
@@ -94,28 +94,9 @@ func (g *runtimeGroup) add(v int64) {
 	g.sorted = slices.Insert(g.sorted, i, v)
 }
 
-// Progress is the latest progress that a running job reported. The zero value means no report.
-type Progress struct {
-	Done, Total float64 // steps
-	PerSecond   float64 // recent steps per second
-	Error       float64 // relative standard error of PerSecond; 0 means defaultRateError
-}
-
-const (
-	minStepsForRate  = 10  // steps required before a step rate is used
-	defaultRateError = 0.1 // relative error assumed if the job reports none
-	minRateError     = 0.01
-)
-
-// hasUsableRate reports whether p is sufficient to estimate the remaining time.
-func (p Progress) hasUsableRate() bool {
-	return p.Done >= minStepsForRate && p.Total > 0 && p.PerSecond > 0 && !math.IsInf(p.Done, 0) && !math.IsInf(p.Total, 0)
-}
-
 // Prediction is a job's predicted total run time in milliseconds. The zero value means unknown.
 type Prediction struct {
 	Q50, Q90 int64
-	Mean     int64
 	Jobs     int    // number of finished jobs in the source group
 	Source   string // basis of the prediction for `llmos why`, such as "runs of this job"
 }
@@ -124,9 +105,8 @@ type Prediction struct {
 // pending job). limitMS is the job's time limit, or 0. Predictions are capped at the limit, but are
 // never less than the age.
 //
-// Reported progress takes precedence over history. Without either, the prediction is the time
-// limit, or the zero value if there is no limit.
-func (h *RuntimeHistory) PredictRuntime(k JobKey, ageMS int64, progress Progress, limitMS int64) Prediction {
+// Without history, the prediction is the time limit, or the zero value if there is no limit.
+func (h *RuntimeHistory) PredictRuntime(k JobKey, ageMS, limitMS int64) Prediction {
 	ageMS = max(ageMS, 0)
 	bound := func(v float64) int64 {
 		if limitMS > 0 {
@@ -134,28 +114,12 @@ func (h *RuntimeHistory) PredictRuntime(k JobKey, ageMS int64, progress Progress
 		}
 		return max(int64(min(v, math.MaxInt64/4)), ageMS)
 	}
-	if progress.hasUsableRate() {
-		left := max(progress.Total-progress.Done, 0) / progress.PerSecond * 1000
-		e := max(progress.Error, minRateError)
-		if progress.Error <= 0 {
-			e = defaultRateError
-		}
-		age := float64(ageMS)
-		return Prediction{Q50: bound(age + left), Q90: bound(age + left*math.Exp(normalQuantile90*e)), Mean: bound(age + left*math.Exp(e*e/2)),
-			Source: "the job's reported progress"}
-	}
 	d := h.DistributionGivenAge(k, ageMS)
 	if len(d.values) == 0 {
 		if limitMS == 0 {
 			return Prediction{}
 		}
-		return Prediction{Q50: bound(float64(limitMS)), Q90: bound(float64(limitMS)), Mean: bound(float64(limitMS)), Source: "the job's time limit"}
+		return Prediction{Q50: bound(float64(limitMS)), Q90: bound(float64(limitMS)), Source: "the job's time limit"}
 	}
-	return Prediction{Q50: bound(d.Quantile(0.5)), Q90: bound(d.Quantile(0.9)), Mean: bound(d.Mean()), Jobs: d.Jobs, Source: d.Source}
+	return Prediction{Q50: bound(d.Quantile(0.5)), Q90: bound(d.Quantile(0.9)), Jobs: d.Jobs, Source: d.Source}
 }
-
-// normalQuantile90 is the 90% quantile of the standard normal distribution.
-const normalQuantile90 = 1.2816
-
-// GroupCount returns the number of groups in the history.
-func (h *RuntimeHistory) GroupCount() int { return h.groups.Len() }

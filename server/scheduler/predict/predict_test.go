@@ -11,8 +11,6 @@ import (
 
 const minute = int64(60_000)
 
-var noProgress predict.Progress
-
 func TestJobsDifferingOnlyInNumericSuffixShareRuntimeHistory(t *testing.T) {
 	for _, c := range []struct{ a, b string }{{"train-17", "train-18"}, {"sweep_003", "sweep_4"}, {"eval.1", "eval"}} {
 		if predict.NewJobKey("u", c.a, 8) != predict.NewJobKey("u", c.b, 8) {
@@ -28,10 +26,10 @@ func TestJobsDifferingOnlyInNumericSuffixShareRuntimeHistory(t *testing.T) {
 // for which the narrower groups have no history.
 func TestRuntimePredictionFallsBackToBroaderJobGroups(t *testing.T) {
 	var h predict.RuntimeHistory
-	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, noProgress, 0); got != (predict.Prediction{}) {
+	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, 0); got != (predict.Prediction{}) {
 		t.Fatalf("PredictRuntime() without history = %+v, want the zero prediction", got)
 	}
-	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, noProgress, 5*minute); got.Q50 != 5*minute || got.Q90 != 5*minute {
+	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, 5*minute); got.Q50 != 5*minute || got.Q90 != 5*minute {
 		t.Fatalf("PredictRuntime() with only a time limit = %+v, want the limit as Q50 and Q90", got)
 	}
 	for i := range 20 {
@@ -52,7 +50,7 @@ func TestRuntimePredictionFallsBackToBroaderJobGroups(t *testing.T) {
 		{"eve", "new", 1, "jobs of this size", 10 * minute},
 		{"eve", "new", 64, "all jobs", 2 * minute},
 	} {
-		got := h.PredictRuntime(predict.NewJobKey(c.user, c.name, c.gpus), 0, noProgress, 0)
+		got := h.PredictRuntime(predict.NewJobKey(c.user, c.name, c.gpus), 0, 0)
 		if got.Source != c.from || got.Q50 != c.q50 {
 			t.Errorf("PredictRuntime() for %s/%s on %d GPUs = %+v, want the median %d from %q", c.user, c.name, c.gpus, got, c.q50, c.from)
 		}
@@ -66,35 +64,16 @@ func TestRuntimePredictionAccountsForElapsedTime(t *testing.T) {
 		h.Observe(k, minute)
 		h.Observe(k, 120*minute)
 	}
-	young, old := h.PredictRuntime(k, 0, noProgress, 0), h.PredictRuntime(k, 2*minute, noProgress, 0)
-	if young.Q50 != minute || old.Q50 != 120*minute || old.Mean < 119*minute {
+	young, old := h.PredictRuntime(k, 0, 0), h.PredictRuntime(k, 2*minute, 0)
+	if young.Q50 != minute || old.Q50 != 120*minute {
 		t.Errorf("PredictRuntime() = %+v at the start and %+v after two minutes, want medians of 1 and 120 minutes", young, old)
 	}
-	beyond := h.PredictRuntime(k, 300*minute, noProgress, 0)
+	beyond := h.PredictRuntime(k, 300*minute, 0)
 	if beyond.Q50 < 450*minute || beyond.Q90 < beyond.Q50 {
 		t.Errorf("PredictRuntime() for a job older than all past runs = %+v, want about twice its age", beyond)
 	}
-	if got := h.PredictRuntime(k, 300*minute, noProgress, 310*minute); got.Q90 != 310*minute {
+	if got := h.PredictRuntime(k, 300*minute, 310*minute); got.Q90 != 310*minute {
 		t.Errorf("PredictRuntime() with a time limit = %+v, want Q90 capped at 310 minutes", got)
-	}
-}
-
-func TestPredictRuntimeUsesReportedProgress(t *testing.T) {
-	var h predict.RuntimeHistory
-	k := predict.NewJobKey("ann", "train", 8)
-	h.Observe(k, minute)
-	p := predict.Progress{Done: 1000, Total: 4000, PerSecond: 10}
-	got := h.PredictRuntime(k, 2*minute, p, 0)
-	if want := 2*minute + 300_000; got.Q50 != want || got.Q90 <= want || got.Q90 > want+60_000 || got.Source != "the job's reported progress" {
-		t.Errorf("PredictRuntime() with 3,000 steps left at 10 per second = %+v, want the median %d from the reported progress", got, want)
-	}
-	p.Error = 0.5
-	if wide := h.PredictRuntime(k, 2*minute, p, 0); wide.Q90 <= got.Q90 || wide.Q50 != got.Q50 {
-		t.Errorf("PredictRuntime() with an uncertain rate = %+v, want the same Q50 and a higher Q90 than %+v", wide, got)
-	}
-	few := h.PredictRuntime(k, 0, predict.Progress{Done: 3, Total: 4000, PerSecond: 10}, 0)
-	if few.Source != "runs of this job" {
-		t.Errorf("PredictRuntime() after only three steps = %+v, want a prediction from earlier runs of the job", few)
 	}
 }
 
@@ -124,13 +103,9 @@ func TestRuntimeQuantilesAreOrderedAndNotBelowElapsedTime(t *testing.T) {
 			}
 			before = v
 		}
-		if m := d.Mean(); m < float64(age) || m > d.Quantile(1)*(1+1e-12) {
-			t.Fatalf("Mean() = %g, want between %d and %g", m, age, d.Quantile(1))
-		}
 		limit := rapid.Int64Range(0, 2e9).Draw(t, "limit")
-		p := h.PredictRuntime(k, age, predict.Progress{Done: rapid.Float64Range(0, 100).Draw(t, "done"),
-			Total: rapid.Float64Range(0, 100).Draw(t, "total"), PerSecond: rapid.Float64Range(0, 5).Draw(t, "rate")}, limit)
-		if p.Q50 < age || p.Q90 < p.Q50 || p.Mean < age || limit > 0 && p.Q90 > max(limit, age) {
+		p := h.PredictRuntime(k, age, limit)
+		if p.Q50 < age || p.Q90 < p.Q50 || limit > 0 && p.Q90 > max(limit, age) {
 			t.Fatalf("PredictRuntime() at age %d with limit %d = %+v, want ordered quantiles between the age and the limit", age, limit, p)
 		}
 	})
@@ -158,7 +133,7 @@ func TestPredictionConvergesForConstantRuntime(t *testing.T) {
 		for range 128 {
 			h.Observe(k, v)
 		}
-		if p := h.PredictRuntime(k, 0, noProgress, 0); p.Q50 != v || p.Q90 != v {
+		if p := h.PredictRuntime(k, 0, 0); p.Q50 != v || p.Q90 != v {
 			t.Fatalf("PredictRuntime() after 168 runs of %d ms = %+v, want that run time as Q50 and Q90", v, p)
 		}
 	})
@@ -176,10 +151,10 @@ func TestRuntimeHistoryEvictsUnusedJobGroups(t *testing.T) {
 	if n := h.GroupCount(); n > 8192 {
 		t.Errorf("GroupCount() = %d, want at most 8192", n)
 	}
-	if p := h.PredictRuntime(keep, 0, noProgress, 0); p.Q50 != 77*minute {
+	if p := h.PredictRuntime(keep, 0, 0); p.Q50 != 77*minute {
 		t.Errorf("PredictRuntime() for a frequently used key = %+v, want its median of 77 minutes", p)
 	}
-	if p := h.PredictRuntime(predict.NewJobKey("user1", "job", 1), 0, noProgress, 0); p.Source == "runs of this job" {
+	if p := h.PredictRuntime(predict.NewJobKey("user1", "job", 1), 0, 0); p.Source == "runs of this job" {
 		t.Errorf("PredictRuntime() for the oldest key = %+v, want its own history evicted", p)
 	}
 }
@@ -192,7 +167,7 @@ func BenchmarkPredict(b *testing.B) {
 	k := predict.NewJobKey("u3", "jobd-9", 8)
 	b.ReportAllocs()
 	for b.Loop() {
-		h.PredictRuntime(k, 1000, noProgress, 0)
+		h.PredictRuntime(k, 1000, 0)
 	}
 }
 

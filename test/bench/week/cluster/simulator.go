@@ -170,7 +170,7 @@ func (sm *simulator) updatePrediction(j *job) {
 		return
 	}
 	j.predictedAtMS = sm.now
-	p := sm.history.PredictRuntime(j.key(), age, predict.Progress{}, j.spec.LimitMS)
+	p := sm.history.PredictRuntime(j.key(), age, j.spec.LimitMS)
 	if j.q50, j.q90 = p.Q50, p.Q90; p.Jobs == 0 {
 		j.q50, j.q90 = 0, j.spec.LimitMS
 	}
