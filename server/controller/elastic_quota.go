@@ -53,7 +53,7 @@ func (c *Controller) guaranteedElasticGPUs(s *scheduler.Snapshot, entries []elas
 		var group []elastic.Job
 		for _, i := range members[queue] {
 			job := jobs[i]
-			job.Curve = elastic.NewSpeedCurve(&entries[i].entry.profile, elastic.GradientNoise{}, job.Limits, gpusPerNode, len(s.Nodes))
+			job.Curve = elastic.NewSpeedCurve(&entries[i].entry.profile, job.Limits, gpusPerNode, len(s.Nodes))
 			group = append(group, job)
 		}
 		total := min(int(max(0, unused[queue])/wholeDeviceShare), gpusPerNode*len(s.Nodes))

@@ -122,7 +122,7 @@ func (c *Controller) computeElasticSizes(s *scheduler.Snapshot, entries []elasti
 	}
 	per := elastic.MaxGPUsPerNode(capacity)
 	for i := range jobs {
-		jobs[i].Curve = elastic.NewSpeedCurve(&entries[i].entry.profile, elastic.GradientNoise{}, jobs[i].Limits, per, len(capacity))
+		jobs[i].Curve = elastic.NewSpeedCurve(&entries[i].entry.profile, jobs[i].Limits, per, len(capacity))
 	}
 	guaranteed := c.guaranteedElasticGPUs(s, entries, jobs)
 	var desiredSizes []scheduler.DesiredSize

@@ -15,7 +15,7 @@ func BenchmarkDecide(b *testing.B) {
 			p := newFittedProfile(typicalModel)
 			jobs := make([]Job, n)
 			for i := range jobs {
-				c := NewSpeedCurve(&p, GradientNoise{Sqr: 1, Var: float64(i % 50)}, adaptiveLimits, 8, n)
+				c := NewSpeedCurve(&p, JobLimits{MinGPUs: 1}, 8, n)
 				jobs[i] = Job{ID: fmt.Sprintf("%05d", i), Curve: c, RemainingSteps: 1000 * math.Exp(float64(i%7)), PeakGPUs: 16, RestartS: 30}
 			}
 			jobs = applyAllocations(jobs, AllocateGPUs(jobs[:n/2], nodes, DefaultPolicy()), 0)
@@ -38,6 +38,6 @@ func BenchmarkObserve(b *testing.B) {
 func BenchmarkCurve(b *testing.B) {
 	p := newFittedProfile(typicalModel)
 	for b.Loop() {
-		NewSpeedCurve(&p, GradientNoise{Sqr: 1, Var: 10}, adaptiveLimits, 4, 16)
+		NewSpeedCurve(&p, JobLimits{MinGPUs: 1}, 4, 16)
 	}
 }

@@ -6,12 +6,11 @@ type SpeedCurve struct {
 	Unmeasured bool         // the job has no measurements, so the speeds are meaningless
 }
 
-// CurvePoint is an allowed size of a job, with the predicted speed and best batch split.
+// CurvePoint is an allowed size of a job, with the predicted speed.
 type CurvePoint struct {
 	GPUs  int
 	Nodes int
 	Speed float64 // steps per second, normalized to the initial batch size
-	Split BatchSplit
 }
 
 // candidateGPUCounts returns the allowed GPU counts: any count that fits on one node, and multiples
@@ -31,15 +30,14 @@ func candidateGPUCounts(gpusPerNode, nodes int, lim JobLimits) []int {
 }
 
 // NewSpeedCurve predicts the speed of a job with profile p at every allowed size.
-func NewSpeedCurve(p *ThroughputProfile, noise GradientNoise, lim JobLimits, gpusPerNode, nodes int) *SpeedCurve {
+func NewSpeedCurve(p *ThroughputProfile, lim JobLimits, gpusPerNode, nodes int) *SpeedCurve {
 	c := &SpeedCurve{Unmeasured: len(p.Observations) == 0}
 	for _, k := range candidateGPUCounts(gpusPerNode, nodes, lim) {
 		n := (k + gpusPerNode - 1) / gpusPerNode
-		split, speed, ok := BestBatchSplit(p, noise, lim, n, k)
-		if !ok {
-			continue
+		_, stepS := p.PredictTimes(n, k, placeholderBatchSize/k)
+		if speed := 1 / max(stepS, epsilon); speed > 0 {
+			c.Sizes = append(c.Sizes, CurvePoint{GPUs: k, Nodes: n, Speed: speed})
 		}
-		c.Sizes = append(c.Sizes, CurvePoint{GPUs: k, Nodes: n, Speed: speed, Split: split})
 	}
 	return c
 }

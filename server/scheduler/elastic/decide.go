@@ -112,22 +112,3 @@ const (
 	starvationShareDivisor = 4   // starved jobs get a quarter of the GPUs
 	starvationBonus        = 1e6 // exceeds any sum of ordinary bids
 )
-
-// EstimateRemainingSteps estimates a job's remaining steps, or returns a negative value if the
-// length is unknown. Steps are normalized to the initial batch size.
-//
-// total is the declared number of steps, or 0. Without a total, the estimate uses the completed
-// epochs (epoch), the declared epochs (epochs) and the step count at the start of the current epoch
-// (epochBegan).
-func EstimateRemainingSteps(done, total, epochBegan float64, epoch, epochs int) float64 {
-	switch {
-	case total > 0:
-		return max(0, total-done)
-	case epochs > 0 && epoch > 0:
-		return max(0, epochBegan/float64(epoch)*float64(epochs)-done)
-	case epochs > 0:
-		// Assume that the first epoch is half done.
-		return done * float64(2*epochs-1)
-	}
-	return -1
-}

@@ -212,7 +212,7 @@ func TestGPUsGoToJobsThatScaleBest(t *testing.T) {
 	profiles := map[string]ThroughputProfile{}
 	job := func(id string, left float64) Job {
 		p := profiles[id]
-		return Job{ID: id, Limits: lim, Curve: NewSpeedCurve(&p, GradientNoise{}, lim, 8, 2), RemainingSteps: left, RestartS: 30}
+		return Job{ID: id, Limits: lim, Curve: NewSpeedCurve(&p, lim, 8, 2), RemainingSteps: left, RestartS: 30}
 	}
 	jobs := []Job{job("a", -1)}
 	for round := range 30 {
@@ -231,7 +231,7 @@ func TestGPUsGoToJobsThatScaleBest(t *testing.T) {
 				speed := math.Pow(float64(gpus), truth[j.ID])
 				profiles[j.ID] = profiles[j.ID].Observe(FixedBatchObservation(len(a.Parts), gpus, 1/speed))
 				p := profiles[j.ID]
-				j.Curve = NewSpeedCurve(&p, GradientNoise{}, lim, 8, 2)
+				j.Curve = NewSpeedCurve(&p, lim, 8, 2)
 				j.DoneSteps, j.RemainingSteps = j.DoneSteps+60*speed, 50000-j.DoneSteps
 			}
 			j.Held, j.SinceS, j.PeakGPUs = a.Parts, j.SinceS+60, max(j.PeakGPUs, gpus)
@@ -251,7 +251,7 @@ func TestJobThatScalesWellGrowsToTheWholeCluster(t *testing.T) {
 	var profile ThroughputProfile
 	j := Job{ID: "a", Limits: lim, RemainingSteps: 1e6, RestartS: 30, SinceS: 3600}
 	for range 30 {
-		j.Curve = NewSpeedCurve(&profile, GradientNoise{}, lim, 8, len(nodes))
+		j.Curve = NewSpeedCurve(&profile, lim, 8, len(nodes))
 		j.Held = AllocateGPUs([]Job{j}, nodes, DefaultPolicy())[0].Parts
 		j.PeakGPUs = max(j.PeakGPUs, j.heldGPUs())
 		profile = profile.Observe(FixedBatchObservation(len(j.Held), j.heldGPUs(), 1000/float64(j.heldGPUs())))

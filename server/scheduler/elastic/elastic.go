@@ -1,28 +1,16 @@
-// Package elastic chooses the GPU count, nodes and batch size of each elastic job. It minimizes
+// Package elastic chooses the GPU count and nodes of each elastic job. It minimizes
 // mean completion time, and resizes a job only if the gain outweighs the cost of a restart.
 //
-// Decisions use the step times, synchronization times, gradient noise and progress that jobs report.
+// Decisions use the step times and progress that jobs report.
 // The caller passes the GPUs available to elastic jobs, one call per class of identical devices, and
 // checks queues, quotas and memory itself. The package is pure, and the caller stores its state.
 // DESIGN.md describes the method.
 package elastic
 
-// JobLimits holds the GPU counts and batch sizes that a job accepts.
+// JobLimits holds the GPU counts that a job accepts.
 type JobLimits struct {
-	MinGPUs       int // at least 1
-	MaxGPUs       int // 0 means no limit
-	MinBatch      int // initial total batch in samples, the unit of progress; 0 if the job manages its own batch
-	MaxBatch      int // largest total batch; equal to MinBatch for a fixed batch
-	MinLocalBatch int // fewest samples per GPU and pass
-	MaxLocalBatch int // most samples per GPU and pass, limited by GPU memory
-}
-
-// GradientNoise holds the gradient statistics that a job reports at its current batch size (Pollux,
-// OSDI'21, section 3.1). Sqr is the squared norm of the expected gradient. Var is the variance of
-// the gradient over one initial batch. The zero value means unknown.
-type GradientNoise struct {
-	Sqr float64
-	Var float64
+	MinGPUs int // at least 1
+	MaxGPUs int // 0 means no limit
 }
 
 // NodeGPUs is a number of GPUs on one node.
@@ -38,7 +26,7 @@ type Job struct {
 	Limits         JobLimits
 	Curve          *SpeedCurve // speed by size, from the job's reports; never nil
 	DoneSteps      float64     // completed steps, normalized to the initial batch size
-	RemainingSteps float64     // see EstimateRemainingSteps; negative if unknown
+	RemainingSteps float64     // normalized like DoneSteps; negative if unknown
 	PeakGPUs       int         // most GPUs that the job has run on; 0 if it has never run
 	RestartS       float64     // cost of a restart, seconds
 	SinceS         float64     // seconds since the last allocation change, or since submission
@@ -53,11 +41,10 @@ type Node struct {
 	GPUs int
 }
 
-// Allocation is the GPUs and batch split assigned to one job.
+// Allocation is the GPUs assigned to one job.
 type Allocation struct {
 	JobID   string
 	Parts   []NodeGPUs // in rank order; nil if the job gets no GPUs
-	Split   BatchSplit // batch split to use; zero if the job manages its own batch
 	Changed bool       // Parts differs from Job.Held, so the job starts, restarts or stops
 	Rescued bool       // the job was pending for Policy.StarvedS and its turn has not ended
 }

@@ -98,8 +98,7 @@ func TestInvalidObservationsNeverProduceNaNSpeed(t *testing.T) {
 				Local: rapid.IntRange(-5, 100).Draw(t, "local"), StepS: rapid.Float64Range(-1, 1e9).Draw(t, "step"),
 				SyncS: rapid.Float64Range(-1, 1e9).Draw(t, "sync")})
 		}
-		noise := GradientNoise{Sqr: rapid.Float64().Draw(t, "sqr"), Var: rapid.Float64().Draw(t, "var")}
-		c := NewSpeedCurve(&p, noise, adaptiveLimits, 4, 4)
+		c := NewSpeedCurve(&p, JobLimits{MinGPUs: 1}, 4, 4)
 		if len(c.Sizes) != 7 {
 			t.Fatalf("NewSpeedCurve() returned sizes %+v, want 7 sizes; profile %+v", c.Sizes, p)
 		}

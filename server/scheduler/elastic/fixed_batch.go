@@ -8,7 +8,7 @@ const placeholderBatchSize = 720_720
 // upper. A step of such a job is the same amount of work at every size. An upper value of 0 means
 // no limit.
 func FixedBatchLimits(lower, upper int) JobLimits {
-	return JobLimits{MinGPUs: max(1, lower), MaxGPUs: upper, MinBatch: placeholderBatchSize, MaxBatch: placeholderBatchSize, MinLocalBatch: 1, MaxLocalBatch: placeholderBatchSize}
+	return JobLimits{MinGPUs: max(1, lower), MaxGPUs: upper}
 }
 
 // FixedBatchObservation returns the observation for a job with FixedBatchLimits that took stepS

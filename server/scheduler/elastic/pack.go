@@ -249,9 +249,6 @@ func (p *nodePacker) buildAllocation(i int) Allocation {
 	for _, s := range p.parts[i] {
 		a.Parts = append(a.Parts, NodeGPUs{Node: p.nodes[s.node].ID, GPUs: s.gpus})
 	}
-	if s := j.Curve.pointForGPUs(p.want[i]); s != nil && a.Parts != nil {
-		a.Split = s.Split
-	}
 	a.Rescued = p.bids[i].boosted && a.Parts != nil
 	a.Changed = !slices.Equal(a.Parts, j.Held)
 	return a

@@ -120,6 +120,14 @@ const (
 	refitThreshold     = 0.02 // relative change of the mean that triggers a refit
 )
 
+// PredictTimes returns the seconds of one pass without synchronization, and of one synchronized step,
+// with local samples per GPU.
+func (p *ThroughputProfile) PredictTimes(nodes, gpus, local int) (passS, stepS float64) {
+	passS = p.Fit.computeTime(float64(local))
+	stepS = p.Fit.stepTime(passS, p.Fit.syncTime(nodes, gpus))
+	return passS, float64(p.measuredSlowdown(nodes, gpus) * stepS)
+}
+
 // measuredSlowdown returns the geometric mean of measured step time divided by fitted step time,
 // over the observations with the given node and GPU counts. It returns 1 if there are no such
 // observations.

@@ -28,16 +28,17 @@ type llmosPolicy struct {
 
 // jobState is the scheduler's state for one job.
 type jobState struct {
-	id         string
-	limits     elastic.JobLimits
-	profile    elastic.ThroughputProfile
-	used       int                 // number of job.observations already added to profile
-	curve      *elastic.SpeedCurve // nil if the curve must be recomputed
-	epoch      int                 // epoch of the gradient noise used for curve
-	peakGPUs   int                 // largest GPU count so far
-	epochStart float64             // progress at the start of the current epoch
-	changed    int                 // time of the last allocation change, in seconds
-	rescued    bool
+	id          string
+	limits      elastic.JobLimits
+	batchLimits batchLimits
+	profile     elastic.ThroughputProfile
+	used        int                 // number of job.observations already added to profile
+	curve       *elastic.SpeedCurve // nil if the curve must be recomputed
+	epoch       int                 // epoch of the gradient noise used for curve
+	peakGPUs    int                 // largest GPU count so far
+	epochStart  float64             // progress at the start of the current epoch
+	changed     int                 // time of the last allocation change, in seconds
+	rescued     bool
 }
 
 func newLlmosPolicy(k lengthInfo, policy elastic.Policy) *llmosPolicy {
@@ -51,8 +52,9 @@ func newLlmosPolicy(k lengthInfo, policy elastic.Policy) *llmosPolicy {
 func (l *llmosPolicy) stateOf(j *job) *jobState {
 	v := l.state[j]
 	if v == nil {
-		v = &jobState{id: fmt.Sprintf("%06d", j.row), changed: j.submit, limits: elastic.JobLimits{MinGPUs: 1,
-			MinBatch: j.app.minBatch, MaxBatch: j.app.maxBatch, MinLocalBatch: j.app.minLocal, MaxLocalBatch: j.app.maxLocal}}
+		v = &jobState{id: fmt.Sprintf("%06d", j.row), changed: j.submit, limits: elastic.JobLimits{MinGPUs: 1},
+			batchLimits: batchLimits{MinBatch: j.app.minBatch, MaxBatch: j.app.maxBatch,
+				MinLocalBatch: j.app.minLocal, MaxLocalBatch: j.app.maxLocal}}
 		if !j.elastic() {
 			v.limits.MaxGPUs = 1
 		}
@@ -61,7 +63,7 @@ func (l *llmosPolicy) stateOf(j *job) *jobState {
 	}
 	v.updateProfile(j)
 	if v.curve == nil || v.epoch != j.epoch {
-		v.curve = elastic.NewSpeedCurve(&v.profile, gradientNoise(j), v.limits, nodeGPUs, clusterNodes)
+		v.curve = newGoodputCurve(v, gradientNoise(j))
 		v.epoch = j.epoch
 	}
 	return v
@@ -81,12 +83,12 @@ func (js *jobState) updateProfile(j *job) {
 }
 
 // gradientNoise returns the gradient statistics at the job's current or most recent batch size.
-func gradientNoise(j *job) elastic.GradientNoise {
+func gradientNoise(j *job) noiseEstimate {
 	if j.lastBatch == 0 {
-		return elastic.GradientNoise{}
+		return noiseEstimate{}
 	}
 	sqr, variance := j.app.gradient(float64(j.lastBatch), j.epoch)
-	return elastic.GradientNoise{Sqr: sqr, Var: variance}
+	return noiseEstimate{Sqr: sqr, Var: variance}
 }
 
 // adapt chooses a new batch size, as the job itself would between steps.
@@ -105,7 +107,7 @@ func (l *llmosPolicy) chooseSplit(j *job) {
 		return
 	}
 	v := l.state[j]
-	if s, _, ok := elastic.BestBatchSplit(&v.profile, gradientNoise(j), v.limits, len(j.place), len(j.nodes)); ok {
+	if s, _, ok := bestBatchSplit(&v.profile, gradientNoise(j), v.batchLimits, len(j.place), len(j.nodes)); ok {
 		j.split = split{local: s.Local, accumulate: s.Accumulate}
 	}
 }
@@ -115,9 +117,9 @@ func (l *llmosPolicy) chooseSplit(j *job) {
 func (l *llmosPolicy) remainingSteps(j *job, v *jobState) float64 {
 	switch {
 	case l.lengthInfo == epochsDeclared && j.lastBatch > 0:
-		return elastic.EstimateRemainingSteps(j.progress, 0, v.epochStart, j.epoch, j.app.epochs)
+		return estimateRemainingSteps(j.progress, 0, v.epochStart, j.epoch, j.app.epochs)
 	case l.lengthInfo == stepsDeclared && j.lastBatch > 0:
-		return elastic.EstimateRemainingSteps(j.progress, j.app.prog[j.app.epochs], 0, 0, 0)
+		return estimateRemainingSteps(j.progress, j.app.prog[j.app.epochs], 0, 0, 0)
 	}
 	return -1
 }
@@ -154,4 +156,23 @@ func (l *llmosPolicy) decide(now int, active []*job) [][]int {
 		v.rescued = a.Rescued
 	}
 	return decision
+}
+
+// estimateRemainingSteps estimates a job's remaining steps, or returns a negative value if the
+// length is unknown. Steps are normalized to the initial batch size.
+//
+// total is the declared number of steps, or 0. Without a total, the estimate uses the completed
+// epochs (epoch), the declared epochs (epochs) and the step count at the start of the current epoch
+// (epochBegan).
+func estimateRemainingSteps(done, total, epochBegan float64, epoch, epochs int) float64 {
+	switch {
+	case total > 0:
+		return max(0, total-done)
+	case epochs > 0 && epoch > 0:
+		return max(0, epochBegan/float64(epoch)*float64(epochs)-done)
+	case epochs > 0:
+		// Assume that the first epoch is half done.
+		return done * float64(2*epochs-1)
+	}
+	return -1
 }
