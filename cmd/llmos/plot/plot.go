@@ -31,7 +31,7 @@ const (
 )
 
 // Series is a named sequence of points, sorted by X. For WriteStepChart, X is in hours.
-// WriteCDFChart uses only Y. For WriteGroupedBarChart, Y[i] is the bar height in group i.
+// WriteCDFChart uses only Y.
 type Series struct {
 	Name string
 	X    []float64

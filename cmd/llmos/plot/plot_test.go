@@ -98,11 +98,6 @@ func chartWriters() map[string]func(file string) error {
 		"bands": func(f string) error {
 			return plot.WriteBandChart("Forecast of train-1", "training time T", "cores", []plot.Band{band}, []plot.Series{dots}, f)
 		},
-		"groups": func(f string) error {
-			return plot.WriteGroupedBarChart("Allocated GPUs when arrivals reach capacity", "GPUs allocated (%)", []string{"default", "cpu100", "gpushare40", "gpuspec33"}, []plot.Series{
-				{Name: "BestFit", Y: []float64{93.1, 93, 92.2, 86.1}}, {Name: "FGD", Y: []float64{95.2, 95.2, 94, 87.8}},
-				{Name: "llmos", Y: []float64{96.2, 96.2, 94.8, 95}}, {Name: "bound", Y: []float64{96.9, 96.9, 95.6, 96.5}}}, f)
-		},
 	}
 }
 
@@ -195,8 +190,6 @@ func TestInvalidChartInputIsRejectedWithoutOutput(t *testing.T) {
 		{"row", "row 3, but the chart has 1 row", plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{Row: 3, To: 1}}, file)},
 		{"backward bar", "range of 2 to 1", plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{From: 2, To: 1}}, file)},
 		{"no rows", "not 0", plot.WriteGanttChart("t", nil, []plot.GanttBar{{To: 1}}, file)},
-		{"below zero", "the invalid value -1", plot.WriteGroupedBarChart("t", "y", []string{"g"}, []plot.Series{{Y: []float64{-1}}}, file)},
-		{"groups", "2 values for 1", plot.WriteGroupedBarChart("t", "y", []string{"g"}, []plot.Series{{Y: []float64{1, 2}}}, file)},
 		{"band", "unequal length", plot.WriteBandChart("t", "x", "y", []plot.Band{{X: []float64{1}}}, nil, file)},
 	} {
 		if c.err == nil || !strings.Contains(c.err.Error(), c.want) {
@@ -224,7 +217,6 @@ func TestChartsRenderEdgeCaseInput(t *testing.T) {
 		"many decades":  plot.WriteCDFChart("t", "x", []plot.Series{{Y: []float64{1e-30, 1, 1e9}}}, file),
 		"instant bar":   plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{From: 1, To: 1, Group: "g"}}, file),
 		"long title":    plot.WriteStepChart(strings.Repeat("long ", 60), "y", []plot.Series{{Name: strings.Repeat("name ", 60), X: []float64{0, 1}, Y: []float64{1, 2}}}, file),
-		"zero bars":     plot.WriteGroupedBarChart("t", "y", []string{"g"}, []plot.Series{{Y: []float64{0}}}, file),
 		"points alone":  plot.WriteBandChart("t", "x", "y", nil, []plot.Series{{X: []float64{1}, Y: []float64{1}}}, file),
 		"<markup> text": plot.WriteStepChart("a < b & c", "y", []plot.Series{{Name: "<script>", X: []float64{0, 1}, Y: []float64{1, 2}}}, file),
 	} {

@@ -2,8 +2,6 @@ package main
 
 import (
 	"fmt"
-
-	"llmos/cmd/llmos/plot"
 )
 
 // comparePolicies runs scenario s under every routing policy and prints one row per policy.
@@ -30,27 +28,14 @@ func (b *bench) conversations(s prefixSharing) []request {
 func (b *bench) compareSharing() error {
 	fmt.Printf("%s, %d replicas, one gateway. * is told what the engines hold; llmos has to know by itself.\n", llama70B.name, b.replicas)
 	results := map[string][]runResult{}
-	labels := make([]string, 0, len(sharingLevels))
-	bars := make([]plot.Series, 2*len(policies))
 	for _, s := range sharingLevels {
 		requests := b.conversations(s)
 		share := reusableFraction(requests)
 		got := b.comparePolicies(fmt.Sprintf("prompts share %s: %.0f %% of their tokens were there before", s.name, share*100), scenario{requests: requests, replicas: b.replicas})
 		results[s.name] = got
-		labels = append(labels, fmt.Sprintf("%.0f %% shared", share*100))
-		for i, f := range got {
-			bars[i].Name, bars[len(policies)+i].Name = f.Rule, f.Rule
-			bars[i].Y, bars[len(policies)+i].Y = append(bars[i].Y, f.TTFTP50), append(bars[len(policies)+i].Y, f.TTFTP99)
-		}
 	}
 	b.results["rules"] = results
-	if b.out == "" {
-		return nil
-	}
-	if err := plot.WriteGroupedBarChart("Time to first token, median", "s", labels, bars[:len(policies)], b.chartPath("ttft-p50.svg")); err != nil {
-		return err
-	}
-	return plot.WriteGroupedBarChart("Time to first token, 99th percentile", "s", labels, bars[len(policies):], b.chartPath("ttft-p99.svg"))
+	return nil
 }
 
 // compareGateways compares the routing policies with four gateways. Each turn of a conversation can
