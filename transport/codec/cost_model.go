@@ -10,9 +10,6 @@ type LinkStats struct {
 	IdleCores int
 	// SharedCores is true if the sender and the receiver run on the same cores.
 	SharedCores bool
-	// WireRate is the number of bytes transferred per second of CPU time, summed over both ends.
-	// Zero selects a default that depends on Encrypted.
-	WireRate float64
 	// Encrypted is true if the traffic is encrypted and authenticated. Encryption costs more CPU
 	// than sending, so compression can also save CPU on such a link.
 	Encrypted bool
@@ -40,10 +37,10 @@ type Prediction struct {
 type Predictions [numCodecs]Prediction
 
 const (
-	// defaultWireRate and defaultEncryptedWireRate are the defaults for LinkStats.WireRate without
-	// and with encryption.
-	defaultWireRate          = 3.1e9
-	defaultEncryptedWireRate = 0.71e9
+	// unencryptedWireRate and encryptedWireRate are the bytes transferred per second of CPU time, summed
+	// over both ends, without and with encryption.
+	unencryptedWireRate = 3.1e9
+	encryptedWireRate   = 0.71e9
 
 	// cheapPlainCost is the relative cost of transferring a byte with LinkStats.CheapPlain.
 	cheapPlainCost = 0.7
@@ -56,13 +53,10 @@ const (
 )
 
 func (l *LinkStats) wireRate() float64 {
-	switch {
-	case l.WireRate > 0:
-		return l.WireRate
-	case l.Encrypted:
-		return defaultEncryptedWireRate
+	if l.Encrypted {
+		return encryptedWireRate
 	}
-	return defaultWireRate
+	return unencryptedWireRate
 }
 
 // PredictThroughput estimates the throughput of every codec on link l for data of type t. Each

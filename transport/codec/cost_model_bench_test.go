@@ -101,15 +101,15 @@ func simulateTransfer(b *testing.B, link LinkStats, t DType, rates Rates, c int,
 		cost := costs[chosen][i%len(chunks)]
 		p.addChunk(choosing+cost.encode, cost.decode, cost.bytes)
 		chooser.ObserveEncode(cost.used, t, len(chunk), cost.bytes, cost.encode)
-		chooser.ObserveDecode(cost.used, t, len(chunk), cost.decode)
+		chooser.Rates.ObserveDecode(cost.used, t, len(chunk), cost.decode)
 		total += len(chunk)
 	}
 	return float64(total) / p.opened, chosen
 }
 
 // BenchmarkChooser measures how much throughput the Selector loses compared with the best fixed
-// codec. The link speeds are simulated and the codecs are real. With -v, it prints one line per
-// link.
+// codec. The link speeds are simulated and the codecs are real. With -v, it prints the rate of
+// each codec on each link.
 func BenchmarkChooser(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -130,18 +130,19 @@ func BenchmarkChooser(b *testing.B) {
 			b.Run(fmt.Sprintf("%v/%s", t, l.name), func(b *testing.B) {
 				worst := -1.0
 				for b.Loop() {
-					var v SelectionReport
 					sampler := NewSelector(rates)
 					if _, err := sampler.Select(l.link, t, nil, chunks[0]); err != nil {
 						b.Fatal(err)
 					}
-					v.Predicted = sampler.states[t].expected
+					best := 0.0
 					for c := range int(Delta) {
-						v.Measured[c], _ = simulateTransfer(b, l.link, t, rates, c, chunks, &costs)
+						rate, _ := simulateTransfer(b, l.link, t, rates, c, chunks, &costs)
+						best = max(best, rate)
+						b.Logf("%v: predicted %s, measured %s", Codec(c), formatRate(sampler.states[t].expected[c].Rate), formatRate(rate))
 					}
-					v.ChosenRate, v.Chosen = simulateTransfer(b, l.link, t, rates, -1, chunks, &costs)
-					worst = max(worst, v.Regret())
-					b.Log(&v)
+					rate, chosen := simulateTransfer(b, l.link, t, rates, -1, chunks, &costs)
+					worst = max(worst, 1-rate/best)
+					b.Logf("chosen %v: measured %s", chosen, formatRate(rate))
 				}
 				b.ReportMetric(100*worst, "%lost")
 				b.ReportMetric(0, "ns/op")

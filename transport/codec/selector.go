@@ -168,12 +168,6 @@ func (sl *Selector) ObserveEncode(used Codec, t DType, before, after int, took t
 	}
 }
 
-// ObserveDecode records the time that one core of the receiver took to decode a chunk of the given
-// size.
-func (sl *Selector) ObserveDecode(used Codec, t DType, bytes int, took time.Duration) {
-	sl.Rates.ObserveDecode(used, t, bytes, took)
-}
-
 // Explain returns a one-sentence explanation of the most recent choice.
 func (sl *Selector) Explain() string {
 	s := &sl.states[sl.lastDType]

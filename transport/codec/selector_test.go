@@ -129,7 +129,7 @@ func TestSelectorAdaptsToObservedCodecSpeed(t *testing.T) {
 	}
 	for range 200 {
 		c.ObserveEncode(Pack, BF16, 1e6, 66e4, 10*time.Millisecond)
-		c.ObserveDecode(Pack, BF16, 1e6, 10*time.Millisecond)
+		c.Rates.ObserveDecode(Pack, BF16, 1e6, 10*time.Millisecond)
 		mustSelectCodec(t, c, link, BF16, nil, weights)
 	}
 	if got := mustSelectCodec(t, c, link, BF16, nil, weights); got != Plain {

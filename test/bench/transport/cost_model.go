@@ -58,10 +58,10 @@ type codecResult struct {
 	Predicted codec.Predictions
 }
 
-func (ts *testbed) compareCodecs(ctx context.Context, file string) (*codec.SelectionReport, error) {
+func (ts *testbed) compareCodecs(ctx context.Context, file string) (*selectionReport, error) {
 	ways := []string{autoCodec, codec.Plain.String(), codec.Zstd.String(), codec.Huff.String(), codec.Pack.String()}
 	rates := map[string][]float64{}
-	v := &codec.SelectionReport{}
+	v := &selectionReport{}
 	for range ts.rounds {
 		for _, way := range ways {
 			c, err := ts.measureCodec(ctx, file, way)

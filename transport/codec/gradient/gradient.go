@@ -49,10 +49,6 @@ func Parse(name string) (Codec, error) {
 	return Exact, fmt.Errorf("unknown gradient codec %.40q: must be none, bf16, int8 or topk", name)
 }
 
-// Lossy reports whether the codec uses a residual for error feedback. BF16 rounds values but uses
-// no residual.
-func (c Codec) Lossy() bool { return c == Int8 || c == TopK }
-
 // EncodedMax returns the maximum encoded size of n values, in bytes.
 func (c Codec) EncodedMax(n int) int {
 	switch c {
