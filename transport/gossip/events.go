@@ -36,72 +36,43 @@ type Event struct {
 // eventQueue is a bounded queue that never blocks the writer. On overflow, a single Resync event
 // replaces all queued events.
 type eventQueue struct {
-	out  chan Event
-	done chan struct{}
-	wake chan struct{}
-	wg   sync.WaitGroup
+	out chan Event
 
-	mu    sync.Mutex
-	queue []Event
+	mu     sync.Mutex // serializes push and close
+	closed bool
 }
 
-func newEventQueue() *eventQueue {
-	e := &eventQueue{out: make(chan Event), done: make(chan struct{}), wake: make(chan struct{}, 1)}
-	e.wg.Add(1)
-	go e.deliverLoop()
-	return e
-}
+func newEventQueue() *eventQueue { return &eventQueue{out: make(chan Event, maxQueuedEvents)} }
 
 func (e *eventQueue) push(ev Event) {
 	e.mu.Lock()
-	if len(e.queue) >= maxQueuedEvents {
-		clear(e.queue)
-		e.queue = append(e.queue[:0], Event{Kind: Resync})
-	} else {
-		e.queue = append(e.queue, ev)
-	}
-	e.mu.Unlock()
-	select {
-	case e.wake <- struct{}{}:
-	default:
-	}
-}
-
-func (e *eventQueue) pop() (Event, bool) {
-	e.mu.Lock()
 	defer e.mu.Unlock()
-	if len(e.queue) == 0 {
-		return Event{}, false
+	if e.closed {
+		return
 	}
-	ev := e.queue[0]
-	e.queue = append(e.queue[:0], e.queue[1:]...)
-	return ev, true
+	select {
+	case e.out <- ev:
+	default:
+		e.discardQueued()
+		e.out <- Event{Kind: Resync}
+	}
 }
 
-// deliverLoop sends queued events to the reader. An event that was dequeued before an overflow is
-// still delivered before the Resync, which preserves the order.
-func (e *eventQueue) deliverLoop() {
-	defer e.wg.Done()
-	defer close(e.out)
+func (e *eventQueue) discardQueued() {
 	for {
-		ev, ok := e.pop()
-		if !ok {
-			select {
-			case <-e.wake:
-				continue
-			case <-e.done:
-				return
-			}
-		}
 		select {
-		case e.out <- ev:
-		case <-e.done:
+		case <-e.out:
+		default:
 			return
 		}
 	}
 }
 
+// close discards the undelivered events and closes the channel.
 func (e *eventQueue) close() {
-	close(e.done)
-	e.wg.Wait()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.closed = true
+	e.discardQueued()
+	close(e.out)
 }

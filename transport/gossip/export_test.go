@@ -1,5 +1,10 @@
 package gossip
 
+import (
+	"fmt"
+	"time"
+)
+
 // ListsSelfAsAlive reports whether memberlist considers the local member alive.
 func (g *Gossip) ListsSelfAsAlive() bool {
 	for _, n := range g.list.Members() {
@@ -8,4 +13,13 @@ func (g *Gossip) ListsSelfAsAlive() bool {
 		}
 	}
 	return false
+}
+
+// UpdateMeta changes this member's metadata and waits up to timeout for the change to be broadcast.
+func (g *Gossip) UpdateMeta(meta Meta, timeout time.Duration) error {
+	next := wireMeta{Cluster: g.cluster, Role: meta.Role, Name: meta.Name, Addr: meta.Addr}
+	if _, err := encodeMeta(next); err != nil {
+		return fmt.Errorf("cannot update the gossip metadata: %w", err)
+	}
+	return g.broadcastMeta(next, timeout)
 }

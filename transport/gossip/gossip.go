@@ -114,18 +114,15 @@ func Start(cfg Config) (*Gossip, error) {
 	g := &Gossip{id: cfg.ID, cluster: cfg.ClusterID, keys: &memberlist.Keyring{}, events: newEventQueue(), members: map[string]Member{},
 		meta: wireMeta{Cluster: cfg.ClusterID, Role: cfg.Meta.Role, Name: cfg.Meta.Name, Addr: cfg.Meta.Addr}}
 	if _, err := encodeMeta(g.meta); err != nil {
-		g.events.close()
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
 	if err := g.SetKeys(cfg.Keys); err != nil {
-		g.events.close()
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
 	g.transport = newPortTransport(cfg.Port, cfg.Creds, cfg.Advertise, cfg.Log)
 	list, err := memberlist.Create(cfg.memberlistConfig(g))
 	if err != nil {
 		_ = g.transport.Shutdown()
-		g.events.close()
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
 	g.list = list
@@ -231,15 +228,6 @@ func (g *Gossip) Members() []Member {
 // Events returns a channel that delivers changes of other members in order. Close closes the
 // channel. A reader that falls behind receives one Resync event in place of the missed events.
 func (g *Gossip) Events() <-chan Event { return g.events.out }
-
-// UpdateMeta changes this member's metadata and waits up to timeout for the change to be broadcast.
-func (g *Gossip) UpdateMeta(meta Meta, timeout time.Duration) error {
-	next := wireMeta{Cluster: g.cluster, Role: meta.Role, Name: meta.Name, Addr: meta.Addr}
-	if _, err := encodeMeta(next); err != nil {
-		return fmt.Errorf("cannot update the gossip metadata: %w", err)
-	}
-	return g.broadcastMeta(next, timeout)
-}
 
 func (g *Gossip) broadcastMeta(next wireMeta, timeout time.Duration) error {
 	g.mu.Lock()
