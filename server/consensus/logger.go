@@ -3,8 +3,6 @@ package consensus
 import (
 	"context"
 	"fmt"
-	"io"
-	"log"
 	"log/slog"
 	"sync"
 	"time"
@@ -16,7 +14,8 @@ import (
 // are meant for developers, so they are logged at DEBUG. A repeated warning, such as for a server
 // that is down, is logged once per repeatedWarningInterval and otherwise at DEBUG.
 func newRaftLogger(l *slog.Logger) hclog.Logger {
-	return &hclogAdapter{log: l.With("part", "raft"), warnings: &warningDeduper{last: map[string]time.Time{}}}
+	warnings := &warningDeduper{last: map[string]time.Time{}}
+	return &hclogAdapter{Logger: hclog.NewNullLogger(), log: l.With("part", "raft"), warnings: warnings}
 }
 
 const (
@@ -44,11 +43,11 @@ func (d *warningDeduper) isRecentRepeat(key string, now time.Time) bool {
 	return false
 }
 
+// hclogAdapter implements the methods of hclog.Logger that the Raft library calls.
 type hclogAdapter struct {
-	log      *slog.Logger
-	name     string
-	args     []any
-	warnings *warningDeduper
+	hclog.Logger // a null logger, for the other methods
+	log          *slog.Logger
+	warnings     *warningDeduper
 }
 
 var hclogLevels = map[hclog.Level]slog.Level{
@@ -79,40 +78,14 @@ func (a *hclogAdapter) Log(level hclog.Level, msg string, args ...any) {
 	a.log.Log(context.Background(), out, msg, args...)
 }
 
-func (a *hclogAdapter) enabled(l slog.Level) bool { return a.log.Enabled(context.Background(), l) }
-
 // Trace and the following methods implement hclog.Logger.
 func (a *hclogAdapter) Trace(msg string, args ...any) { a.Log(hclog.Trace, msg, args...) }
 func (a *hclogAdapter) Debug(msg string, args ...any) { a.Log(hclog.Debug, msg, args...) }
 func (a *hclogAdapter) Info(msg string, args ...any)  { a.Log(hclog.Info, msg, args...) }
 func (a *hclogAdapter) Warn(msg string, args ...any)  { a.Log(hclog.Warn, msg, args...) }
 func (a *hclogAdapter) Error(msg string, args ...any) { a.Log(hclog.Error, msg, args...) }
-func (a *hclogAdapter) IsTrace() bool                 { return false }
-func (a *hclogAdapter) IsDebug() bool                 { return a.enabled(slog.LevelDebug) }
-func (a *hclogAdapter) IsInfo() bool                  { return a.enabled(slog.LevelDebug) }
-func (a *hclogAdapter) IsWarn() bool                  { return a.enabled(slog.LevelWarn) }
-func (a *hclogAdapter) IsError() bool                 { return a.enabled(slog.LevelError) }
-func (a *hclogAdapter) ImpliedArgs() []any            { return a.args }
-func (a *hclogAdapter) Name() string                  { return a.name }
-func (a *hclogAdapter) Named(string) hclog.Logger     { return a }
-func (a *hclogAdapter) SetLevel(hclog.Level)          {}
-func (a *hclogAdapter) GetLevel() hclog.Level         { return hclog.Debug }
-
-// ResetNamed returns the logger unchanged, because the attribute part=raft already identifies the
-// source.
-func (a *hclogAdapter) ResetNamed(string) hclog.Logger { return a }
 
 // With returns a logger that adds args to every message.
 func (a *hclogAdapter) With(args ...any) hclog.Logger {
-	return &hclogAdapter{log: a.log.With(args...), name: a.name, warnings: a.warnings, args: append(append([]any{}, a.args...), args...)}
-}
-
-// StandardLogger returns a standard library logger that logs at DEBUG.
-func (a *hclogAdapter) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return slog.NewLogLogger(a.log.Handler(), slog.LevelDebug)
-}
-
-// StandardWriter returns the writer of StandardLogger.
-func (a *hclogAdapter) StandardWriter(*hclog.StandardLoggerOptions) io.Writer {
-	return a.StandardLogger(nil).Writer()
+	return &hclogAdapter{Logger: a.Logger, log: a.log.With(args...), warnings: a.warnings}
 }
