@@ -78,7 +78,6 @@ type UnsupportedFlag struct {
 // Metrics holds the names of an engine's Prometheus metrics for its load.
 type Metrics struct {
 	Running, Waiting string
-	CacheUsage       []string // differs between engine versions; the first name that is present is used
 }
 
 // ProgressPathOfMostEngines is the path that the gateway tries for a service without a known engine,
@@ -104,7 +103,7 @@ var Engines = []*Engine{
 		AdapterFlag: "--lora-modules", KeyFlag: "--api-key", KeyEnv: "VLLM_API_KEY",
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-certfile"), noHTTPFlag("--uds"), noHTTPFlag("--headless"), noHTTPFlag("--grpc")},
 		HealthPath:  "/health", ProgressPath: "/health_generate", PausePath: "/health_generate", KeyCheckPath: "/v1/models", Realtime: true,
-		Metrics: Metrics{"vllm:num_requests_running", "vllm:num_requests_waiting", []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}},
+		Metrics: Metrics{"vllm:num_requests_running", "vllm:num_requests_waiting"},
 	},
 	{
 		Name: "sglang", CheckedAgainst: "running version 1.0.1", OpenAICompatible: true, routes: indexRoutes(sglangRoutes), Reload: sglangReload, HasOneModelName: true, ErrorsShowSourcePaths: true,
@@ -117,7 +116,7 @@ var Engines = []*Engine{
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-certfile"), noHTTPFlag("--grpc-mode")},
 		// /health generates a token, and gives up after 20 s.
 		HealthPath: "/health", HealthTimeout: 20 * time.Second, ProgressPath: "/health_generate", PausePath: "/ready", KeyCheckPath: "/v1/models", QualifiedAdapters: true, Realtime: true,
-		Metrics: Metrics{"sglang:num_running_reqs", "sglang:num_queue_reqs", []string{"sglang:token_usage"}}, MetricsFlag: "--enable-metrics",
+		Metrics: Metrics{"sglang:num_running_reqs", "sglang:num_queue_reqs"}, MetricsFlag: "--enable-metrics",
 	},
 	{
 		Name: "llama.cpp", CheckedAgainst: "running version 9222", OpenAICompatible: true, routes: indexRoutes(llamaRoutes),
@@ -126,7 +125,7 @@ var Engines = []*Engine{
 		ConcurrencyFlags: []string{"--parallel", "-np"}, DefaultConcurrency: 4, KeyFlag: "--api-key", KeyEnv: "LLAMA_API_KEY", KeyIsList: true,
 		Unsupported: []UnsupportedFlag{tlsFlag("--ssl-cert-file"), {"--api-key-file", "the gateway cannot read the key from a file on the node", "use --api-key, or remove the flag"}},
 		HealthPath:  "/health", ProgressPath: "/slots", KeyCheckPath: "/props",
-		Metrics: Metrics{"llamacpp:requests_processing", "llamacpp:requests_deferred", []string{"llamacpp:kv_cache_usage_ratio"}},
+		Metrics: Metrics{"llamacpp:requests_processing", "llamacpp:requests_deferred"},
 	},
 	{
 		Name: "tgi", CheckedAgainst: "documentation of 2026", OpenAICompatible: true, routes: indexRoutes(tgiRoutes), HasUnlistedModels: true,

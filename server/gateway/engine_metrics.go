@@ -108,14 +108,14 @@ func (s *service) scrapeReplica(ctx context.Context, t scrapeTarget) {
 		var found bool
 		m.load, found = openai.ParseEngineLoad(inference.ByName(t.engine).Metrics, text)
 		value, has := openai.FindPrometheusMetric(text, t.metric)
-		m.scaleValue, m.scaleMissing, m.known = value.Sum, t.metric != "" && !has, found || has
+		m.scaleValue, m.scaleMissing, m.known = value, t.metric != "" && !has, found || has
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r := s.replicas[t.id]; r != nil {
 		r.metrics = m
 		if m.known {
-			s.balancer.ObserveEngineLoad(t.id, balance.EngineLoad{Now: time.Now(), Running: m.load.Running, Waiting: m.load.Waiting, KVCacheUsage: m.load.KVCacheUsage})
+			s.balancer.ObserveEngineLoad(t.id, balance.EngineLoad{Now: time.Now(), Running: m.load.Running, Waiting: m.load.Waiting})
 		}
 	}
 }

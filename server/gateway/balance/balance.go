@@ -53,10 +53,9 @@ type Outcome struct {
 
 // EngineLoad holds the load metrics that a replica's engine reports.
 type EngineLoad struct {
-	Now          time.Time // time of the scrape
-	Running      int       // requests being processed, from all gateways
-	Waiting      int       // requests accepted but not started
-	KVCacheUsage float64   // fraction of the KV cache in use, from 0 to 1
+	Now     time.Time // time of the scrape
+	Running int       // requests being processed, from all gateways
+	Waiting int       // requests accepted but not started
 }
 
 // Policy configures a Balancer.

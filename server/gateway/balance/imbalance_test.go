@@ -104,7 +104,7 @@ func TestHotPromptSpreadsWhateverAReplicaReports(t *testing.T) {
 		"no metrics":  func(*Balancer) {},
 		"always idle": func(g *Balancer) { g.ObserveEngineLoad("r0", EngineLoad{}) },
 		"negative":    func(g *Balancer) { g.ObserveEngineLoad("r0", EngineLoad{Running: -5}) },
-		"always full": func(g *Balancer) { g.ObserveEngineLoad("r0", EngineLoad{Waiting: 1e6, KVCacheUsage: 1}) },
+		"always full": func(g *Balancer) { g.ObserveEngineLoad("r0", EngineLoad{Waiting: 1e6}) },
 	} {
 		g := newWarmBalancer(4, 1)
 		counts, longestWait := serveHotPrompt(g, func() { observe(g) })

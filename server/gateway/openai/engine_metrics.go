@@ -11,9 +11,8 @@ import (
 
 // EngineLoad is the current load of an inference engine.
 type EngineLoad struct {
-	Running      int     // requests being processed
-	Waiting      int     // requests accepted but not started
-	KVCacheUsage float64 // fraction of the KV cache in use, from 0 to 1; 0 if unknown
+	Running int // requests being processed
+	Waiting int // requests accepted but not started
 }
 
 // ParseEngineLoad extracts an engine's load from Prometheus text. It returns false if the engine's
@@ -21,29 +20,17 @@ type EngineLoad struct {
 func ParseEngineLoad(n inference.Metrics, text []byte) (EngineLoad, bool) {
 	waiting, ok := FindPrometheusMetric(text, n.Waiting)
 	running, _ := FindPrometheusMetric(text, n.Running)
-	l := EngineLoad{Running: int(running.Sum), Waiting: int(waiting.Sum)}
-	for _, cache := range n.CacheUsage {
-		if v, has := FindPrometheusMetric(text, cache); has {
-			l.KVCacheUsage = v.Max
-			break
-		}
-	}
-	return l, ok
-}
-
-// MetricValue aggregates all series of a metric. An engine with several instances exports one
-// series per instance.
-type MetricValue struct {
-	Sum, Max float64
+	return EngineLoad{Running: int(running), Waiting: int(waiting)}, ok
 }
 
 // duplicatingLabels are labels across which SGLang repeats the same count. SGLang exports a total
 // next to the per-priority values, and the same value for every tensor-parallel rank.
 var duplicatingLabels = []string{`priority="`, `tp_rank="`}
 
-// FindPrometheusMetric aggregates the series of the named metric and reports whether the metric is
-// present. Series that differ only in duplicatingLabels are counted once.
-func FindPrometheusMetric(text []byte, name string) (v MetricValue, ok bool) {
+// FindPrometheusMetric sums the series of the named metric and reports whether the metric is present.
+// An engine with several instances exports one series per instance.
+// Series that differ only in duplicatingLabels are counted once.
+func FindPrometheusMetric(text []byte, name string) (sum float64, ok bool) {
 	var seen map[string]float64 // largest value of each duplicated series, keyed by the remaining labels
 	for name != "" && len(text) > 0 {
 		line, rest, _ := bytes.Cut(text, []byte("\n"))
@@ -68,14 +55,12 @@ func FindPrometheusMetric(text []byte, name string) (v MetricValue, ok bool) {
 			}
 			before := seen[others]
 			seen[others] = max(before, n) // the total is at least as large as each part
-			v.Sum -= min(before, n)
+			sum -= min(before, n)
 		}
-		if v.Sum += n; !ok || n > v.Max {
-			v.Max = n
-		}
+		sum += n
 		ok = true
 	}
-	return v, ok
+	return sum, ok
 }
 
 // stripDuplicatingLabels returns the labels of a series without duplicatingLabels, and reports
