@@ -5,6 +5,7 @@ import (
 
 	"llmos/agent/tasknet"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/humanize"
 )
 
 // checkTaskNetwork checks the address on which NCCL listens in a task. host may be nil.
@@ -58,16 +59,16 @@ func (h Host) ReadRDMA(taskUser string, switchManagers []string) (status RDMASta
 	status.Devices = ib.ActiveAdapters
 	switch {
 	case len(ib.WithoutDeviceFile) > 0:
-		status.Problem = "/dev/infiniband has no file for " + joinWithAnd(ib.WithoutDeviceFile)
+		status.Problem = "/dev/infiniband has no file for " + humanize.JoinWithAnd(ib.WithoutDeviceFile)
 	case len(ib.DeniedFiles) > 0:
-		status.Problem = "user " + user.Name + " cannot open " + joinWithAnd(ib.DeniedFiles)
+		status.Problem = "user " + user.Name + " cannot open " + humanize.JoinWithAnd(ib.DeniedFiles)
 	}
 	switch {
 	case ib.Active == 0:
 	case !ib.Library:
 		status.LibraryProblem = "libibverbs is not installed"
 	case len(ib.WithoutProvider) > 0:
-		status.LibraryProblem = "libibverbs has no provider for " + joinWithAnd(ib.WithoutProvider)
+		status.LibraryProblem = "libibverbs has no provider for " + humanize.JoinWithAnd(ib.WithoutProvider)
 	}
 	return status
 }

@@ -33,7 +33,7 @@ func (f *findings) checkFabricManager(n NVIDIAFacts) {
 	const readLog = "run sudo journalctl -u nvidia-fabricmanager on the host that manages the switches"
 	switch {
 	case len(missing) > 0 && (!n.FabricManagerRunning || pending > 0):
-		f.addFailure(name, install, "the host has %s, but %s, so %s", switches, joinWithAnd(missing), refuses)
+		f.addFailure(name, install, "the host has %s, but %s, so %s", switches, humanize.JoinWithAnd(missing), refuses)
 	case failed > 0:
 		f.addFailure(name, readLog+", fix the cause, and reboot this host",
 			"the NVLink fabric of %s failed to initialize (%s), so the agent does not offer %s", humanize.Plural(failed, "GPU"), strings.Join(statuses, ", "), humanize.PluralForm(failed, "that GPU", "those GPUs"))
@@ -41,7 +41,7 @@ func (f *findings) checkFabricManager(n NVIDIAFacts) {
 		f.addFailure(name, "wait a minute, then "+readLog+" (the fabric manager version must match the driver version, "+n.ModuleVersion+")",
 			"%s %s not joined the NVLink fabric, so %s", humanize.Plural(pending, "GPU"), humanize.PluralForm(pending, "has", "have"), refuses)
 	case len(missing) > 0:
-		f.addWarning(name, install, "the host has %s, but %s, so the GPUs cannot rejoin the fabric after a reset", switches, joinWithAnd(missing))
+		f.addWarning(name, install, "the host has %s, but %s, so the GPUs cannot rejoin the fabric after a reset", switches, humanize.JoinWithAnd(missing))
 	case hasSwitches:
 		f.addOK(name, "running for %s", switches)
 	}

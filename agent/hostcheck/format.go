@@ -9,15 +9,7 @@ import (
 // gpuListPhrase returns a subject and verb for a list of GPU numbers, such as "GPU 3 is" or "GPUs
 // 0, 1 and 4 are".
 func gpuListPhrase(numbers []string, one, more string) string {
-	return humanize.PluralForm(len(numbers), "GPU ", "GPUs ") + joinWithAnd(numbers) + " " + humanize.PluralForm(len(numbers), one, more)
-}
-
-// joinWithAnd formats a list as "0, 1 and 4".
-func joinWithAnd(words []string) string {
-	if len(words) < 2 {
-		return strings.Join(words, "")
-	}
-	return strings.Join(words[:len(words)-1], ", ") + " and " + words[len(words)-1]
+	return humanize.PluralForm(len(numbers), "GPU ", "GPUs ") + humanize.JoinWithAnd(numbers) + " " + humanize.PluralForm(len(numbers), one, more)
 }
 
 // textBefore returns the text before the first sep, or all of s if sep does not occur.

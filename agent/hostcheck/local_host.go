@@ -26,7 +26,7 @@ const (
 
 // LocalHost returns the Host for this machine.
 func LocalHost() Host {
-	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: landlockABI(), NoNamespaces: !sandbox.MountNamespacesSupported(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
+	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: sandbox.LandlockABI(), NoNamespaces: !sandbox.MountNamespacesSupported(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
 }
 
 func statFile(path string) FilePermissions {
@@ -60,14 +60,6 @@ func clockSyncState() ClockState {
 		return ClockUnsynchronized
 	}
 	return ClockSynchronized
-}
-
-func landlockABI() int {
-	n, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
-	if errno != 0 {
-		return 0
-	}
-	return int(n)
 }
 
 func currentUser() User {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"llmos/proto/util/humanize"
 )
 
 // SMIReport is the parsed output of "nvidia-smi -q -x". It lists the GPUs that the driver has
@@ -68,7 +70,7 @@ func (s *SMIReport) modelListSuffix() string {
 	if len(names) == 0 {
 		return ""
 	}
-	return " (" + joinWithAnd(names) + ")"
+	return " (" + humanize.JoinWithAnd(names) + ")"
 }
 
 // fabricCompleted is the fabric state of a GPU whose initialization has ended, with any status.

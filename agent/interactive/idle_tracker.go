@@ -2,9 +2,10 @@ package interactive
 
 import (
 	"fmt"
-	"strings"
 	"sync"
 	"time"
+
+	"llmos/proto/util/humanize"
 )
 
 // These constants set how long before an idle timeout a warning appears on the task's terminals.
@@ -58,30 +59,18 @@ func (t *IdleTracker) CheckIdleTimeouts(limits map[string]time.Duration) map[str
 		switch {
 		case limit <= 0:
 		case left < 0:
-			expired[id] = fmt.Sprintf("idle timeout: no user activity and no running command for %s", formatDuration(limit))
+			expired[id] = fmt.Sprintf("idle timeout: no user activity and no running command for %s", humanize.Duration(limit))
 			if t.setExitReason != nil {
 				t.setExitReason(id, expired[id])
 			}
 		case left <= min(max(limit/idleWarningDivisor, minIdleWarningLead), maxIdleWarningLead, limit/2):
 			if !t.warned[id].Equal(at) && t.warn != nil {
 				t.warn(id, fmt.Sprintf("llmos: this session has been idle for %s and will be stopped in %s. Press any key to keep it running.",
-					formatDuration(idle.Round(time.Second)), formatDuration(left.Round(time.Second))))
+					humanize.Duration(idle.Round(time.Second)), humanize.Duration(left.Round(time.Second))))
 			}
 			warned[id] = at
 		}
 	}
 	t.lastActive, t.warned = last, warned
 	return expired
-}
-
-// formatDuration formats d without trailing zero units: "30m", not "30m0s".
-func formatDuration(d time.Duration) string {
-	text := d.String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
 }

@@ -180,14 +180,7 @@ func FormatDuration(ms int64) string {
 	if ms > math.MaxInt64/int64(time.Millisecond) || ms < math.MinInt64/int64(time.Millisecond) {
 		return strconv.FormatInt(ms, 10) + "ms"
 	}
-	s := (time.Duration(ms) * time.Millisecond).String()
-	if strings.HasSuffix(s, "m0s") {
-		s = strings.TrimSuffix(s, "0s")
-	}
-	if strings.HasSuffix(s, "h0m") {
-		s = strings.TrimSuffix(s, "0m")
-	}
-	return s
+	return humanize.Duration(time.Duration(ms) * time.Millisecond)
 }
 
 // formatThousandths formats milli/1000 without trailing zeros: 1500 becomes "1.5".

@@ -12,7 +12,7 @@ const scopedLandlockABI = 6
 
 // LandlockScopesSupported reports whether a domain from EnterDomain restricts signals and abstract
 // Unix sockets. Such a domain also permits mounting, which a domain on an older kernel forbids.
-func LandlockScopesSupported() bool { return landlockABI() >= scopedLandlockABI }
+func LandlockScopesSupported() bool { return LandlockABI() >= scopedLandlockABI }
 
 // EnterDomain moves the calling thread and its future children into a new Landlock domain. A process
 // in the domain cannot trace a process outside the domain, or access its memory, environment or

@@ -49,10 +49,10 @@ const fileRights = unix.LANDLOCK_ACCESS_FS_EXECUTE | unix.LANDLOCK_ACCESS_FS_WRI
 
 // LandlockSupported reports whether the kernel supports the Landlock version that EnterDomain and
 // DenyDirectory need.
-func LandlockSupported() bool { return landlockABI() >= minLandlockABI }
+func LandlockSupported() bool { return LandlockABI() >= minLandlockABI }
 
-// landlockABI returns the kernel's Landlock ABI version, or 0 if Landlock is unavailable.
-func landlockABI() int {
+// LandlockABI returns the kernel's Landlock ABI version, or 0 if Landlock is unavailable.
+func LandlockABI() int {
 	n, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	if errno != 0 {
 		return 0
@@ -67,7 +67,7 @@ func landlockABI() int {
 // unavailable, or if c is nil or root. It also does nothing if the user can write to an ancestor of
 // hidden, such as /tmp, because the task could not access new entries there.
 func DenyDirectory(hidden string, allowedPaths []string, c *syscall.Credential) (bool, error) {
-	abi := landlockABI()
+	abi := LandlockABI()
 	hidden, err := filepath.EvalSymlinks(hidden)
 	if abi < minLandlockABI || c == nil || c.Uid == 0 || err != nil || !filepath.IsAbs(hidden) || hasWritableAncestor(hidden, c) {
 		return false, nil

@@ -97,3 +97,23 @@ func AppendIsOrAre(amount string) string {
 	}
 	return amount + " are"
 }
+
+// JoinWithAnd joins words in the form "a, b and c".
+func JoinWithAnd(words []string) string {
+	if len(words) < 2 {
+		return strings.Join(words, "")
+	}
+	return strings.Join(words[:len(words)-1], ", ") + " and " + words[len(words)-1]
+}
+
+// Duration formats d without trailing zero units: "30m", not "30m0s".
+func Duration(d time.Duration) string {
+	text := d.String()
+	if strings.HasSuffix(text, "m0s") {
+		text = strings.TrimSuffix(text, "0s")
+	}
+	if strings.HasSuffix(text, "h0m") {
+		text = strings.TrimSuffix(text, "0m")
+	}
+	return text
+}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/fault"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 
@@ -43,7 +44,7 @@ func (a *App) ConfirmDeletion(yes bool, cost string) bool {
 func SummarizeNames(names []string) string {
 	const shown = 5
 	if len(names) <= shown {
-		return JoinWithAnd(names)
+		return humanize.JoinWithAnd(names)
 	}
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 }

@@ -72,14 +72,6 @@ func EnumDisplayName(name, prefix string) string {
 	return strings.ToLower(strings.TrimPrefix(name, prefix))
 }
 
-// JoinWithAnd joins words in the form "a, b and c".
-func JoinWithAnd(words []string) string {
-	if len(words) < 2 {
-		return strings.Join(words, "")
-	}
-	return strings.Join(words[:len(words)-1], ", ") + " and " + words[len(words)-1]
-}
-
 // IsOrAre returns "is" if n is 1, and otherwise "are".
 func IsOrAre(n int) string {
 	if n == 1 {

@@ -80,7 +80,7 @@ unfinished jobs cannot be pruned.`,
 				return a.PrintResult(&f, resp, func() {
 					a.Printf("applied %s", humanize.Plural(len(queues), "queue"))
 					if len(req.Remove) > 0 {
-						a.Printf(", removed %s", clibase.JoinWithAnd(req.Remove))
+						a.Printf(", removed %s", humanize.JoinWithAnd(req.Remove))
 					}
 					a.Printf("\n")
 					a.PrintWarnings(resp.Warnings)
@@ -172,7 +172,7 @@ queue, also name all its child queues. If any queue cannot be deleted, no queue 
 				if _, err := s.SetQueues(ctx, &pb.SetQueuesRequest{Remove: args}); err != nil {
 					return err
 				}
-				a.Printf("removed %s\n", clibase.JoinWithAnd(args))
+				a.Printf("removed %s\n", humanize.JoinWithAnd(args))
 				return nil
 			})
 		},

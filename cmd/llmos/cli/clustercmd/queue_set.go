@@ -11,6 +11,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
 
@@ -73,7 +74,7 @@ in that file.`,
 					return err
 				}
 				return a.PrintResult(&f, resp, func() {
-					a.Printf("updated %s\n", clibase.JoinWithAnd(names))
+					a.Printf("updated %s\n", humanize.JoinWithAnd(names))
 					a.PrintWarnings(resp.Warnings)
 				})
 			})

@@ -235,7 +235,7 @@ func formatReservedCapacity(r *pb.Reservation, names map[string]string) string {
 		for i, id := range r.NodeIds {
 			words[i] = cmp.Or(names[id], id)
 		}
-		text = clibase.JoinWithAnd(words)
+		text = humanize.JoinWithAnd(words)
 	case r.Nodes > 0:
 		text = humanize.Plural(int(r.Nodes), "node")
 	default:

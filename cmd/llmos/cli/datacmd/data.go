@@ -9,6 +9,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 	"llmos/transport/clienttransfer"
 )
@@ -111,10 +112,10 @@ func dataTagCommand(a *clibase.App) *cobra.Command {
 to the version that you name. Use --drop to remove tags.`,
 		Example: "  llmos data tag llama@7 prod\n  llmos data tag --drop llama old",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change, done := &pb.ChangeArtifact{AsQueue: as.Queue, Tags: args[1:]}, "is now tagged "+clibase.JoinWithAnd(args[1:])
+			change, done := &pb.ChangeArtifact{AsQueue: as.Queue, Tags: args[1:]}, "is now tagged "+humanize.JoinWithAnd(args[1:])
 			if drop {
 				change.Tags, change.DropTags, done = nil, args[1:],
-					"and all other versions are no longer tagged "+clibase.JoinWithAnd(args[1:])
+					"and all other versions are no longer tagged "+humanize.JoinWithAnd(args[1:])
 			}
 			return changeArtifact(a, cmd, &c, &f, change, args[0], done)
 		},

@@ -115,7 +115,7 @@ func ShowPlan(a *clibase.App, spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...
 		a.Printf("%s\n", note)
 	}
 	if len(p.Evicts) > 0 {
-		a.Printf("the job would preempt and requeue %s: %s\n", humanize.Plural(len(p.Evicts), "job"), clibase.JoinWithAnd(p.Evicts))
+		a.Printf("the job would preempt and requeue %s: %s\n", humanize.Plural(len(p.Evicts), "job"), humanize.JoinWithAnd(p.Evicts))
 	}
 	a.Eprintf("%s\n", a.StderrColorizer().Colorize(clibase.StyleFaint, "preview only: the job was not submitted"))
 }

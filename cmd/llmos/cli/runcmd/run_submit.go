@@ -14,6 +14,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/humanize"
 )
 
 // submitAll submits the jobs in order. It then prints their IDs, or waits for the jobs if --wait or
@@ -128,6 +129,6 @@ func appendSubmittedIDsToError(err error, ids []string) error {
 		return err
 	}
 	f := fault.From(err)
-	f.Fault.Message += fmt.Sprintf("; these jobs were already submitted: %s", clibase.JoinWithAnd(ids))
+	f.Fault.Message += fmt.Sprintf("; these jobs were already submitted: %s", humanize.JoinWithAnd(ids))
 	return f
 }
