@@ -36,7 +36,6 @@ const (
 // that it sends, for example with the connection's Keys.
 type BulkConn struct {
 	net.Conn
-	peer    Identity
 	keys    BulkKeys
 	onClose func() // optional; may be called more than once
 }
@@ -60,9 +59,6 @@ func exportBulkKeys(c *tls.Conn) (fromClient, fromServer BulkKey, err error) {
 	}
 	return BulkKey(secret), BulkKey(secret[len(fromClient):]), nil
 }
-
-// Peer returns the identity that the peer proved during the TLS handshake.
-func (b *BulkConn) Peer() Identity { return b.peer }
 
 // WriteBuffers writes and consumes v, using a single writev call if the underlying connection
 // supports that. net.Buffers.WriteTo cannot detect writev support through the BulkConn wrapper.
@@ -118,7 +114,7 @@ func dialBulk(ctx context.Context, addr, alpn string, creds *Credentials, want p
 		_ = raw.Close()
 		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection to %s: %w", addr, err)
 	}
-	return &BulkConn{Conn: raw, peer: c.peer, keys: keys}, response, nil
+	return &BulkConn{Conn: raw, keys: keys}, response, nil
 }
 
 // leaveTLS sends request and returns the response. The caller then uses c.NetConn(). leaveTLS closes
@@ -236,7 +232,7 @@ func (r *BulkRequest) Accept(response []byte) (*BulkConn, error) {
 		r.conn.closeWithoutAlert()
 		return nil, fmt.Errorf("cannot switch the connection with %s from TLS to plaintext: %w", r.Peer, err)
 	}
-	return &BulkConn{Conn: raw, peer: r.Peer, keys: keys, onClose: r.conn.onClose}, nil
+	return &BulkConn{Conn: raw, keys: keys, onClose: r.conn.onClose}, nil
 }
 
 // Reject sends reason to the peer as a fault and closes the connection.

@@ -98,8 +98,8 @@ func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if string(response) != "here it comes" || b.Peer().MemberID != "n-1" {
-			t.Fatalf("DialBulk() reached %v with the response %q, want n-1 and \"here it comes\"", b.Peer(), response)
+		if string(response) != "here it comes" {
+			t.Fatalf("DialBulk() returned the response %q, want \"here it comes\"", response)
 		}
 		sent := make(chan error, 1)
 		go func() { _, err := b.Write(up); sent <- err }()

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"llmos/test/harness/wait"
-	"llmos/transport/savetree"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +11,10 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"llmos/test/harness/wait"
+	"llmos/transport/chunk"
+	"llmos/transport/savetree"
 )
 
 func TestFinishedCheckpointsAreRecognizedByFilesAndNames(t *testing.T) {
@@ -247,7 +249,7 @@ func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
 		copyContent(t, k.store, far, ref.Digest)
 		destDir := filepath.Join(t.TempDir(), "resume")
 		for range 2 { // The second staging replaces the first.
-			got, err := far.Stage(context.Background(), ref.Digest, destDir, -1, -1)
+			got, err := far.Stage(context.Background(), ref.Digest, destDir, -1, -1, chunk.ReadOnly)
 			if err != nil || got != filepath.Join(destDir, filepath.Base(path)) {
 				t.Fatalf("Stage() = %s, %v; want %s", got, err, filepath.Join(destDir, filepath.Base(path)))
 			}
@@ -371,7 +373,7 @@ func TestCorruptContentIsDetectedAndNotStaged(t *testing.T) {
 			t.Fatal(err)
 		}
 		destDir := filepath.Join(t.TempDir(), "resume")
-		if _, err := k.store.Stage(ctx, ref.Digest, destDir, -1, -1); !errors.Is(err, ErrCorrupt) {
+		if _, err := k.store.Stage(ctx, ref.Digest, destDir, -1, -1, chunk.ReadOnly); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: Stage() returned %v, want ErrCorrupt", damage.name, err)
 		}
 		if remaining := readTree(t, filepath.Dir(destDir)); len(remaining) != 0 {

@@ -255,10 +255,3 @@ func (s *Store) RemoveRefsTo(d Digest) (lost []Ref) {
 	}
 	return lost
 }
-
-// Stage places verified content in destDir for a resuming task and returns the path of the file or
-// directory. It creates destDir and stages either everything or nothing. The task can read and
-// remove the files but cannot write them, because they may be hard links into the store.
-func (s *Store) Stage(ctx context.Context, d Digest, destDir string, uid, gid int) (string, error) {
-	return s.Store.Stage(ctx, d, destDir, uid, gid, chunk.ReadOnly)
-}

@@ -59,7 +59,7 @@ func (r *managerHarness) fetchFromPeers(ctx context.Context, through string, p F
 }
 
 func (mgr *Manager) copyTo(ctx context.Context, to *Manager, through string, d chunk.Digest) error {
-	if _, err := mgr.Store.Stage(ctx, d, through, -1, -1); err != nil {
+	if _, err := mgr.Store.Stage(ctx, d, through, -1, -1, chunk.ReadOnly); err != nil {
 		return err
 	}
 	root, err := os.OpenRoot(through)

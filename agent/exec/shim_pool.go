@@ -135,13 +135,6 @@ func (s *shimPool) cancelWaiter(next chan *shimConn) {
 	}
 }
 
-// IdleCount returns the number of idle shims.
-func (s *shimPool) IdleCount() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.idle)
-}
-
 // Recycle returns a shim to the pool after the shim's task has exited. In the background, Recycle
 // discards lines until the shim sends idleMessage. The group argument names the shim's next cgroup.
 func (s *shimPool) Recycle(w *shimConn, lines *bufio.Scanner, group string) {

@@ -204,3 +204,10 @@ func TestShimPoolPrestartsMinimumIdleShims(t *testing.T) {
 	}
 	s.Close()
 }
+
+// IdleCount returns the number of idle shims.
+func (s *shimPool) IdleCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.idle)
+}

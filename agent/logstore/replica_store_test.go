@@ -14,8 +14,8 @@ import (
 	"pgregory.net/rapid"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/objstoretest"
 	"llmos/transport/objstore"
-	"llmos/transport/objstore/objstoretest"
 )
 
 // newReplicaStores returns two stores for log replicas: "disk" uses the local disk, and "store"

@@ -52,9 +52,6 @@ func (s *State) Artifact(name string) *pb.Artifact { return lookupRecord(s.artif
 // Artifacts iterates over the artifacts in name order.
 func (s *State) Artifacts() iter.Seq[*pb.Artifact] { return s.artifacts.recordsWithPrefix(nil) }
 
-// HasArtifacts reports whether any artifact exists.
-func (s *State) HasArtifacts() bool { return s.artifacts.Len() > 0 }
-
 // ArtifactVersion returns the given version of an artifact, or nil.
 func (s *State) ArtifactVersion(name string, version uint64) *pb.ArtifactVersion {
 	return lookupRecord(s.versions, artifactVersionKey(name, version))

@@ -91,12 +91,3 @@ func CheckInvariants(s *State) error {
 	}
 	return errors.Join(c.violations...)
 }
-
-// DescribeInvariants returns the number and description of each invariant, for documentation.
-func DescribeInvariants() []string {
-	out := make([]string, len(invariants))
-	for i, inv := range invariants {
-		out[i] = inv.name + ": " + inv.what
-	}
-	return out
-}

@@ -326,12 +326,10 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 	}
 }
 
-func TestInvariantsHaveNumberAndDescription(t *testing.T) {
-	for i, text := range DescribeInvariants() {
-		number, sentence, _ := strings.Cut(text, ": ")
-		if number != invariants[i].name || len(sentence) < 20 {
-			t.Errorf("the invariant text is %q, want the number %s, a colon and a description of at least 20 bytes",
-				text, invariants[i].name)
+func TestInvariantsHaveDescription(t *testing.T) {
+	for _, inv := range invariants {
+		if len(inv.what) < 20 {
+			t.Errorf("invariant %s has the description %q, want at least 20 bytes", inv.name, inv.what)
 		}
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/test/harness/objstoretest"
 	"llmos/transport/objstore"
-	"llmos/transport/objstore/objstoretest"
 )
 
 // TestBackupsReachStoreAfterItBecomesAvailable runs on a fake clock, so the waits take no time.

@@ -110,12 +110,3 @@ func (b *backlog[T]) remove(j *pb.Job) {
 		b.buckets = slices.DeleteFunc(b.buckets, func(l *jobBucket[T]) bool { return len(l.chunks) == 0 })
 	}
 }
-
-// sortedJobs returns the jobs of all buckets in submission order.
-func (b *backlog[T]) sortedJobs() (jobs []*pb.Job) {
-	for _, l := range b.buckets {
-		jobs = slices.AppendSeq(jobs, l.all)
-	}
-	slices.SortFunc(jobs, compareSubmitOrder)
-	return jobs
-}

@@ -63,3 +63,12 @@ func (c *Controller) PlanJob(spec *pb.JobSpec, user string) *pb.PlanJobResponse 
 
 // HasReplicaTurnover reports whether the next scheduling pass would search for idle replicas.
 func (c *Controller) HasReplicaTurnover() bool { return c.replicaTurnover() != nil }
+
+// sortedJobs returns the jobs of all buckets in submission order.
+func (b *backlog[T]) sortedJobs() (jobs []*pb.Job) {
+	for _, l := range b.buckets {
+		jobs = slices.AppendSeq(jobs, l.all)
+	}
+	slices.SortFunc(jobs, compareSubmitOrder)
+	return jobs
+}

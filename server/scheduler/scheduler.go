@@ -173,7 +173,6 @@ const (
 	EvictResize                           // restarts with a different task count
 	EvictDrain                            // a node is drained or reserved
 	EvictFair                             // preempted for fairness, usually by a job of equal priority
-	EvictForecast                         // predicted to run out of memory or disk
 )
 
 // ClaimUpdate sets the claim of a job. A nil Claim clears the job's claim.

@@ -44,7 +44,7 @@ type openContentState struct {
 	complete   bool // the content is in objectsDir
 	present    bitmap
 	missing    int
-	arrived    []int32
+	hasArrived bool          // a chunk has arrived while the content has been open
 	changed    chan struct{} // closed when the next chunk arrives; nil if there are no waiters
 	dirtyFiles map[int]bool  // files with chunks that may not be synced yet
 	dirtyBytes int64         // total size of the unsynced chunks
@@ -153,23 +153,17 @@ func (c *Content) MissingChunks() []Range {
 	return c.present.unsetRanges(c.manifest.numChunks)
 }
 
-// ArrivedSince returns chunk indices from the arrival log, skipping the first seen entries. The log
-// lists the chunks that arrived while the content has been open, in order of arrival. A chunk that
-// was lost and fetched again appears twice. To follow the log, start with seen = 0 and add
-// len(chunks) after each call. The caller must not modify chunks.
-//
-// The channel more is closed when another chunk arrives. The channel is nil if no chunk is missing.
-func (c *Content) ArrivedSince(seen int) (chunks []int32, more <-chan struct{}) {
+// NextArrival returns a channel that is closed when another chunk arrives, or nil if no chunk is missing.
+func (c *Content) NextArrival() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	chunks = c.arrived[min(seen, len(c.arrived)):len(c.arrived):len(c.arrived)]
 	if c.missing == 0 {
-		return chunks, nil
+		return nil
 	}
 	if c.changed == nil {
 		c.changed = make(chan struct{})
 	}
-	return chunks, c.changed
+	return c.changed
 }
 
 // ReadChunk reads and verifies chunk i, reusing dst if dst has enough capacity. The error wraps
@@ -285,7 +279,7 @@ func (c *Content) markPresent(i int, k Chunk, dirty bool) error {
 	if !c.present.has(i) {
 		c.present.set(i)
 		c.missing--
-		c.arrived = append(c.arrived, int32(i))
+		c.hasArrived = true
 		if dirty {
 			c.dirtyFiles[k.File] = true
 			c.dirtyBytes += int64(k.Size)

@@ -52,7 +52,7 @@ func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, s
 	if err = c.reuseLocalChunks(ctx, wanted, shared); err == nil {
 		c.mu.Lock()
 		// If links have provided all wanted files, no later write saves the bitmap.
-		c.bitmapIsStale = c.bitmapIsStale || wanted != nil && len(c.arrived) > 0
+		c.bitmapIsStale = c.bitmapIsStale || wanted != nil && c.hasArrived
 		c.mu.Unlock()
 		err = c.syncProgress(true)
 	}

@@ -59,12 +59,14 @@ func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			seen, buf := map[int32]bool{}, make([]byte, MaxSize)
-			for next := 0; ; {
-				news, more := c.ArrivedSince(next)
-				next += len(news)
-				for _, i := range news {
-					_, err := c.ReadChunk(int(i), buf)
+			seen, buf := map[int]bool{}, make([]byte, MaxSize)
+			for {
+				more := c.NextArrival()
+				for i := range m.NumChunks() {
+					if seen[i] || !c.HasChunk(i) {
+						continue
+					}
+					_, err := c.ReadChunk(i, buf)
 					check(err)
 					seen[i] = true
 				}

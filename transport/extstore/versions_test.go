@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/objstoretest"
 	"llmos/transport/objstore"
-	"llmos/transport/objstore/objstoretest"
 )
 
 var trainQuery = Query{Queue: "vision/detection", Job: "train"}

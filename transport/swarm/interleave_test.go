@@ -72,7 +72,7 @@ func (s *steppedRelay) relayChunk(i int) {
 		s.t.Fatalf("WriteChunk(%d) returned %v, want no error", i, err)
 	}
 	for {
-		_, more := s.received.ArrivedSince(0)
+		more := s.received.NextArrival()
 		if s.received.HasChunk(i) {
 			return
 		}

@@ -207,7 +207,7 @@ func (c *uploadConn) verifyReportedChunk(i int) {
 func (c *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 	for {
 		changed, frameSignal := c.changed.waitChan(), c.frameSignal.waitChan()
-		_, arrived := c.content.ArrivedSince(0)
+		arrived := c.content.NextArrival()
 		c.mu.Lock()
 		for at, i := range c.requested {
 			if i == manifestIndex || c.content.HasChunk(i) || c.swarm.cache.has(c.frameKeyFor(i), c.base.digestOrZero()) {

@@ -28,7 +28,7 @@ func (c *historyCluster) stage(ctx context.Context, node string, sum []byte) (di
 	failOnError(c.t, err)
 	dir, err = os.MkdirTemp(c.dir, "download-")
 	failOnError(c.t, err)
-	_, err = store.Stage(ctx, d, filepath.Join(dir, "content"), -1, -1)
+	_, err = store.Stage(ctx, d, filepath.Join(dir, "content"), -1, -1, chunk.ReadOnly)
 	failOnError(c.t, err)
 	return filepath.Join(dir, "content"), m
 }

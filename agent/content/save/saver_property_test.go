@@ -19,6 +19,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 )
 
 // These constants name the ways in which a training script signals that a save is finished.
@@ -215,7 +216,7 @@ func (s *savingScript) runUntilKilled() (wasKilled bool) {
 func (s *savingScript) stagedFiles(c *pb.Checkpoint) map[string]string {
 	dest, err := os.MkdirTemp(s.manager.Site().TasksDir, "resume")
 	failOnError(s.t, err)
-	top, err := s.manager.Store.Stage(s.t.Context(), checkpoint.Digest(c.ManifestSha256), filepath.Join(dest, "to"), -1, -1)
+	top, err := s.manager.Store.Stage(s.t.Context(), checkpoint.Digest(c.ManifestSha256), filepath.Join(dest, "to"), -1, -1, chunk.ReadOnly)
 	failOnError(s.t, err)
 	files := map[string]string{}
 	failOnError(s.t, filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {

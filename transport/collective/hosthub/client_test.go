@@ -2,10 +2,14 @@ package hosthub
 
 import (
 	"context"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"time"
@@ -252,4 +256,42 @@ func (cl *Client) Close() error {
 		<-cl.hubDone
 	}
 	return nil
+}
+
+// clientHandshake runs the rank's side of the handshake.
+func clientHandshake(conn *net.UnixConn, secret []byte, rank uint32) error {
+	conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	defer conn.SetDeadline(time.Time{})
+	key, err := deriveHandshakeKey(secret)
+	if err != nil {
+		return err
+	}
+	rankNonce := make([]byte, nonceBytes)
+	rand.Read(rankNonce)
+	if _, err := conn.Write(append(binary.LittleEndian.AppendUint32([]byte(handshakeMagic), rank), rankNonce...)); err != nil {
+		return err
+	}
+	b := make([]byte, 128)
+	n, err := conn.Read(b)
+	if err != nil {
+		return err
+	}
+	if n != nonceBytes+sha256.Size || !hmac.Equal(b[nonceBytes:n], handshakeMAC(key, "hub", rank, rankNonce, b[:nonceBytes])) {
+		return errors.New("the process that listens on the collective hub's socket does not have the attempt's key")
+	}
+	_, err = conn.Write(handshakeMAC(key, "rank", rank, rankNonce, b[:nonceBytes]))
+	return err
+}
+
+func (r request) encode() []byte {
+	b := make([]byte, requestBytes)
+	b[0], b[1], b[2] = byte(r.Kind), byte(r.Operation), r.Codec
+	binary.LittleEndian.PutUint32(b[4:], r.Segment)
+	binary.LittleEndian.PutUint64(b[8:], r.Offset)
+	binary.LittleEndian.PutUint64(b[16:], r.Count)
+	binary.LittleEndian.PutUint32(b[24:], r.ResidualSegment)
+	binary.LittleEndian.PutUint32(b[28:], r.Root)
+	binary.LittleEndian.PutUint64(b[32:], r.ResidualOffset)
+	binary.LittleEndian.PutUint32(b[40:], math.Float32bits(r.Scale))
+	return b
 }

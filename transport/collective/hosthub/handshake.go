@@ -83,28 +83,3 @@ func (h *hub) authenticateRank(conn *net.UnixConn) (int, error) {
 	}
 	return int(rank), nil
 }
-
-// clientHandshake runs the rank's side of the handshake.
-func clientHandshake(conn *net.UnixConn, secret []byte, rank uint32) error {
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
-	defer conn.SetDeadline(time.Time{})
-	key, err := deriveHandshakeKey(secret)
-	if err != nil {
-		return err
-	}
-	rankNonce := make([]byte, nonceBytes)
-	rand.Read(rankNonce)
-	if _, err := conn.Write(append(binary.LittleEndian.AppendUint32([]byte(handshakeMagic), rank), rankNonce...)); err != nil {
-		return err
-	}
-	b := make([]byte, 128)
-	n, err := conn.Read(b)
-	if err != nil {
-		return err
-	}
-	if n != nonceBytes+sha256.Size || !hmac.Equal(b[nonceBytes:n], handshakeMAC(key, "hub", rank, rankNonce, b[:nonceBytes])) {
-		return errors.New("the process that listens on the collective hub's socket does not have the attempt's key")
-	}
-	_, err = conn.Write(handshakeMAC(key, "rank", rank, rankNonce, b[:nonceBytes]))
-	return err
-}

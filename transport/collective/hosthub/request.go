@@ -67,19 +67,6 @@ type request struct {
 	Scale           float32
 }
 
-func (r request) encode() []byte {
-	b := make([]byte, requestBytes)
-	b[0], b[1], b[2] = byte(r.Kind), byte(r.Operation), r.Codec
-	binary.LittleEndian.PutUint32(b[4:], r.Segment)
-	binary.LittleEndian.PutUint64(b[8:], r.Offset)
-	binary.LittleEndian.PutUint64(b[16:], r.Count)
-	binary.LittleEndian.PutUint32(b[24:], r.ResidualSegment)
-	binary.LittleEndian.PutUint32(b[28:], r.Root)
-	binary.LittleEndian.PutUint64(b[32:], r.ResidualOffset)
-	binary.LittleEndian.PutUint32(b[40:], math.Float32bits(r.Scale))
-	return b
-}
-
 func decodeRequest(b []byte) (request, error) {
 	if len(b) != requestBytes {
 		return request{}, fmt.Errorf("the request is %d bytes long, expected %d", len(b), requestBytes)
