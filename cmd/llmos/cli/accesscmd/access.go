@@ -100,7 +100,7 @@ func accessCloseCommand(a *clibase.App) *cobra.Command {
 	cmd := &cobra.Command{Use: "close", Short: "Reject old user certificates that belong to no known user", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Reject user certificates that do not belong to a user listed by "llmos user ls".
 
-User certificates from releases without role-based access control have administrator access. This
+An anonymous user certificate, which belongs to no named user, has administrator access. This
 command ends that access. After you run this command, users who are not listed need a new token to
 log in. Listed users keep their roles. After you run this command, every new user token must name a
 user (llmos token create --for NAME).`,

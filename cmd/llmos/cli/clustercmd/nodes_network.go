@@ -34,8 +34,7 @@ func describeNetworkGroup(n *pb.Node, groups map[string][]string) string {
 	case !rankaddr.CanJoinNetworkGroup(n):
 		return "The node runs no multi-node jobs, because that address is not the agent's own. " + remedy
 	case n.NetworkGroup == "":
-		return "The node runs no multi-node jobs until its agent has probed the other nodes, " +
-			"which needs a current release on the agent and on all servers. " + remedy
+		return "The node runs no multi-node jobs until its agent has probed the other nodes. " + remedy
 	case groups == nil:
 		return "Multi-node jobs can use the node only with the nodes of its network group. To list them, run: llmos nodes"
 	case len(members) == 1:

@@ -17,8 +17,7 @@ func TestDescribeNetworkGroup(t *testing.T) {
 		{&pb.Node{Name: "b1", NetworkGroup: "b"}, "The node reaches no other outbound-only node, so it runs no multi-node jobs." + remedy},
 		{&pb.Node{Name: "mapped", BehindNat: true},
 			"The node runs no multi-node jobs, because that address is not the agent's own." + remedy},
-		{&pb.Node{Name: "old"}, "The node runs no multi-node jobs until its agent has probed the other nodes, " +
-			"which needs a current release on the agent and on all servers." + remedy},
+		{&pb.Node{Name: "new"}, "The node runs no multi-node jobs until its agent has probed the other nodes." + remedy},
 	}
 	var views []*pb.NodeView
 	for _, c := range cases {
