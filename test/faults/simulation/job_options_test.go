@@ -97,7 +97,8 @@ func (u *users) tendMixedJob(job *pb.Job) {
 // mayFailWithoutFault reports whether a job's own fields can make it fail.
 func mayFailWithoutFault(j *pb.Job) bool {
 	mayLoseIndices := isMixedJob(j) && state.IsParentJob(j) && mayNeverStart(j.Spec)
-	return j.Spec.TimeLimitMs > 0 || j.Spec.NoRequeue || mayLoseIndices
+	hasSlowSite := j.Spec.Labels[slowSiteLabel] != "" && (j.ArrayIndex == 1 || state.IsParentJob(j)) // that site must fail
+	return j.Spec.TimeLimitMs > 0 || j.Spec.NoRequeue || mayLoseIndices || hasSlowSite
 }
 
 func mayNeverStart(spec *pb.JobSpec) bool {
