@@ -73,7 +73,8 @@ func (f *findings) checkKernel(r Facts) {
 			"the agent cannot create cgroups, so the memory and CPU limits of tasks are not enforced")
 	case len(missing) > 0:
 		f.addWarning("cgroups", "remove cgroup_disable and similar options from the kernel command line; in a container, use --cgroupns=host",
-			"task limits are not enforced for %s, because the cgroup %s not available", humanize.JoinWithAnd(missing), humanize.PluralForm(len(missing), "controller is", "controllers are"))
+			"task limits are not enforced for %s, because the cgroup %s not available", humanize.JoinWithAnd(missing),
+			humanize.PluralForm(len(missing), "controller is", "controllers are"))
 	default:
 		f.addOK("cgroups", "%s, with the cpu, memory and pids controllers", k.Cgroups)
 	}

@@ -21,7 +21,8 @@ func (f *findings) checkNVIDIA(r Facts) {
 	switch known := len(n.Libraries) > 0; {
 	case known && !slices.Contains(n.Libraries, n.ModuleVersion):
 		f.addFailure("driver", "reboot the host, or reload the kernel modules: sudo rmmod nvidia_uvm nvidia_drm nvidia_modeset nvidia && sudo modprobe nvidia",
-			"the loaded NVIDIA driver is version %s, but its libraries are version %s: the libraries were updated after the host booted", n.ModuleVersion, humanize.JoinWithAnd(n.Libraries))
+			"the loaded NVIDIA driver is version %s, but its libraries are version %s: the libraries were updated after the host booted",
+			n.ModuleVersion, humanize.JoinWithAnd(n.Libraries))
 		return
 	case !known && n.SMI == nil: // if nvidia-smi works, the libraries are in a directory that was not searched
 		f.addFailure("driver", "install the libraries that match the driver version, for example: sudo apt install libnvidia-compute-"+textBefore(n.ModuleVersion, "."),
@@ -108,7 +109,8 @@ func (f *findings) checkLostGPUs(n NVIDIAFacts) {
 	case len(lost) == len(n.GPUs):
 		f.addFailure("GPU state", remedy, "the PCI bus has %s, but the driver detects none", humanize.Plural(len(lost), "GPU"))
 	case len(lost) > 0:
-		f.addWarning("GPU state", remedy, "the driver does not detect %s, which %s on the PCI bus", humanize.JoinWithAnd(lost), humanize.PluralForm(len(lost), "is", "are"))
+		f.addWarning("GPU state", remedy, "the driver does not detect %s, which %s on the PCI bus", humanize.JoinWithAnd(lost),
+			humanize.PluralForm(len(lost), "is", "are"))
 	}
 }
 

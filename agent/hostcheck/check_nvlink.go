@@ -41,7 +41,8 @@ func (f *findings) checkFabricManager(n NVIDIAFacts) {
 		f.addFailure(name, "wait a minute, then "+readLog+" (the fabric manager version must match the driver version, "+n.ModuleVersion+")",
 			"%s %s not joined the NVLink fabric, so %s", humanize.Plural(pending, "GPU"), humanize.PluralForm(pending, "has", "have"), refuses)
 	case len(missing) > 0:
-		f.addWarning(name, install, "the host has %s, but %s, so the GPUs cannot rejoin the fabric after a reset", switches, humanize.JoinWithAnd(missing))
+		f.addWarning(name, install, "the host has %s, but %s, so the GPUs cannot rejoin the fabric after a reset", switches,
+			humanize.JoinWithAnd(missing))
 	case hasSwitches:
 		f.addOK(name, "running for %s", switches)
 	}

@@ -71,12 +71,14 @@ func (f *findings) checkVerbs(ib InfiniBandFacts, user User) bool {
 	case !ib.Library:
 		f.addWarning(name, install, "found %s, but libibverbs.so.1 is not installed, so ranks outside containers communicate over TCP", all)
 	case len(ib.WithoutProvider) > 0:
-		f.addWarning(name, install, "libibverbs has no provider for %s, so ranks outside containers cannot use %s", humanize.JoinWithAnd(ib.WithoutProvider),
+		f.addWarning(name, install, "libibverbs has no provider for %s, so ranks outside containers cannot use %s",
+			humanize.JoinWithAnd(ib.WithoutProvider),
 			humanize.PluralForm(len(ib.WithoutProvider), "that adapter", "those adapters"))
 	}
 	if n := len(ib.WithoutDeviceFile); n > 0 {
 		f.addWarning(name, "run: sudo modprobe ib_uverbs; if the agent runs in a container, add --device /dev/infiniband",
-			"/dev/infiniband has no uverbs file for %s, so ranks cannot use %s", humanize.JoinWithAnd(ib.WithoutDeviceFile), humanize.PluralForm(n, "that adapter", "those adapters"))
+			"/dev/infiniband has no uverbs file for %s, so ranks cannot use %s", humanize.JoinWithAnd(ib.WithoutDeviceFile),
+			humanize.PluralForm(n, "that adapter", "those adapters"))
 	}
 	if len(ib.DeniedFiles) > 0 {
 		f.addWarning(name, "install rdma-core, whose udev rules set the permissions, then run: sudo udevadm trigger --subsystem-match=infiniband_verbs",

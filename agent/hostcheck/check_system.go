@@ -105,7 +105,9 @@ func (f *findings) checkPorts(s AgentSettings, r Facts) {
 		if len(inUse) > maxListedPorts {
 			inUse = append(inUse[:maxListedPorts], "others")
 		}
-		f.addWarning("task ports", "find the processes with sudo ss -ltnp, or choose another range with --port-range", "%s in the task port range %s %s in use; a task that is assigned such a port fails", humanize.JoinWithAnd(inUse), span, humanize.PluralForm(len(inUse), "is", "are"))
+		f.addWarning("task ports", "find the processes with sudo ss -ltnp, or choose another range with --port-range",
+			"%s in the task port range %s %s in use; a task that is assigned such a port fails", humanize.JoinWithAnd(inUse), span,
+			humanize.PluralForm(len(inUse), "is", "are"))
 	case r.EphemeralPorts[0] <= s.PortMax && r.EphemeralPorts[1] >= s.PortMin:
 		f.addWarning("task ports", "run sudo sysctl -w net.ipv4.ip_local_reserved_ports="+span+", or choose another range with --port-range",
 			"the task port range %s overlaps the kernel's ephemeral port range (%d-%d)", span, r.EphemeralPorts[0], r.EphemeralPorts[1])

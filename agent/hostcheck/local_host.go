@@ -26,7 +26,9 @@ const (
 
 // LocalHost returns the Host for this machine.
 func LocalHost() Host {
-	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: sandbox.LandlockABI(), NoNamespaces: !sandbox.MountNamespacesSupported(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI, ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
+	return Host{Root: "/", Stat: statFile, Disk: diskSpace, Clock: clockSyncState, Landlock: sandbox.LandlockABI(),
+		NoNamespaces: !sandbox.MountNamespacesSupported(), CurrentUser: currentUser(), LookupUser: lookupUser, SMI: runNvidiaSMI,
+		ProbeNVIDIA: probeNVIDIA, Dial: probeTCP}
 }
 
 func statFile(path string) FilePermissions {

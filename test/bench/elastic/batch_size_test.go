@@ -37,7 +37,8 @@ func TestChosenBatchSizeIsCloseToExhaustiveSearchOptimum(t *testing.T) {
 			all.tryBatchSize(total)
 		}
 		if rate < 0.97*all.bestGoodput {
-			t.Fatalf("bestBatchSplit() for %d GPUs and noise %v = %+v with goodput %.3f, want within 3%% of %+v with %.3f", gpus, noise, s, rate, all.best, all.bestGoodput)
+			t.Fatalf("bestBatchSplit() for %d GPUs and noise %v = %+v with goodput %.3f, want within 3%% of %+v with %.3f", gpus, noise,
+				s, rate, all.best, all.bestGoodput)
 		}
 	})
 }
@@ -48,7 +49,8 @@ func TestBatchSizeGrowsWithGradientNoise(t *testing.T) {
 	for _, v := range []float64{0.1, 1, 10, 100, 1000} {
 		s, _, _ := bestBatchSplit(&p, noiseEstimate{Sqr: 1, Var: v}, adaptiveLimits, 4, 16)
 		if s.TotalBatch(16) < last {
-			t.Errorf("bestBatchSplit() with noise %v chose batch %d, want at least the %d chosen with less noise", v, s.TotalBatch(16), last)
+			t.Errorf("bestBatchSplit() with noise %v chose batch %d, want at least the %d chosen with less noise", v, s.TotalBatch(16),
+				last)
 		}
 		last = s.TotalBatch(16)
 	}

@@ -140,7 +140,9 @@ var runningReasons = []pendingReason{
 	{"server/hang", "Straggler", "One rank is slowing down the other ranks.", "Check that rank's node. Set `slow_after` to move the job off slow nodes automatically."},
 	{"server/liveness", "Node unreachable", "Neither the servers nor the job's other nodes can reach one of the job's nodes.", "Wait until llmos replaces the node after `lost_after`. Set `lease: act` for faster replacement."},
 	{"server/liveness", "Agent unreachable", "The servers cannot reach a node's agent, but the job's other nodes still receive heartbeats from that node.", "Check the agent and its network connection to the servers."},
-	{"server/liveness", "No lease", "With `lease: act`, a node runs its ranks only while it exchanges heartbeats with the job's other nodes. The heartbeats are not getting through.", "Allow UDP traffic between the nodes."},
+	{"server/liveness", "No lease",
+		"With `lease: act`, a node runs its ranks only while it exchanges heartbeats with the job's other nodes. The heartbeats are not " +
+			"getting through.", "Allow UDP traffic between the nodes."},
 }
 
 // findIntConstants returns the integer constants in paths whose names match pattern.
