@@ -115,7 +115,7 @@ func (s *service) scrapeReplica(ctx context.Context, t scrapeTarget) {
 	if r := s.replicas[t.id]; r != nil {
 		r.metrics = m
 		if m.known {
-			s.balancer.ObserveEngineLoad(t.id, balance.EngineLoad{Now: time.Now(), Running: m.load.Running, Waiting: m.load.Waiting})
+			s.balancer.ObserveEngineLoad(t.id, balance.EngineLoad{Running: m.load.Running, Waiting: m.load.Waiting})
 		}
 	}
 }

@@ -242,15 +242,14 @@ func (ex *exchange) tryReplica(r *replica, started *upstreamConn) error {
 	if o.Responded {
 		c.firstByte = ex.firstByteAt.Sub(ex.arrived)
 	}
+	var used openai.TokenUsage
 	if ex.isModelAPI && (err == nil || ex.responseStarted) {
-		used := ex.meter.UsageOrEstimate(ex.pickReq.Tokens)
-		o.Tokens = int(used.Completion)
-		c.promptTokens = used.Prompt
+		used = ex.meter.UsageOrEstimate(ex.pickReq.Tokens)
 		c.completionTokens = used.Completion
 	}
 	ex.route.svc.releaseReplica(r, ex.pickReq, o, c)
 	if err == nil || ex.responseStarted {
-		ex.g.chargeUsage(ex, c.promptTokens, c.completionTokens)
+		ex.g.chargeUsage(ex, used.Prompt, used.Completion)
 	}
 	return err
 }

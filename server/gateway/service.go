@@ -47,9 +47,8 @@ type service struct {
 	replicas       map[string]*replica // includes removed replicas with open requests or unreported counters
 	readyReplicas  int                 // number of replicas that accept requests
 	waiting        list.List           // queue of *queuedRequest, in dispatch order
-	arrived        int64               // requests received; this and the next two fields reset with each report
-	rejected       int64
-	longestWait    time.Duration // longest time that a request spent in the queue
+	arrived        int64               // requests received; this and the next field reset with each report
+	longestWait    time.Duration       // longest time that a request spent in the queue
 	backlog        batch.BacklogTracker
 	turn           trialTurn
 	anyPausedUntil time.Time // at least the latest replica.pausedUntil
@@ -90,15 +89,14 @@ func newReplica(e *pb.Endpoint, openRelay RelayFunc) *replica {
 
 // replicaCounters holds a replica's traffic counters since the last report.
 type replicaCounters struct {
-	completed, failed              int64
-	promptTokens, completionTokens int64
-	firstByte                      time.Duration
+	completed, failed int64
+	completionTokens  int64
+	firstByte         time.Duration
 }
 
 func (c *replicaCounters) add(o replicaCounters) {
 	c.completed += o.completed
 	c.failed += o.failed
-	c.promptTokens += o.promptTokens
 	c.completionTokens += o.completionTokens
 	c.firstByte += o.firstByte
 }
@@ -160,7 +158,8 @@ func (s *service) updateRoute(route *pb.ServiceRoute) {
 		if !e.Ready {
 			r.blameLastServerError(s, time.Now())
 		}
-		one := balance.Replica{ID: e.JobId, Addr: e.Addr, Concurrency: int(route.GetService().GetTraffic().GetConcurrency()), Unhealthy: !e.Ready, CacheEpoch: e.Weights.GetSerial()}
+		one := balance.Replica{ID: e.JobId, Concurrency: int(route.GetService().GetTraffic().GetConcurrency()),
+			Unhealthy: !e.Ready, CacheEpoch: e.Weights.GetSerial()}
 		switch r.wasReady = r.wasReady || e.Ready; {
 		case e.Ready && !e.Retires:
 			ready = append(ready, one)
@@ -228,7 +227,6 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 		s.mu.Unlock()
 		return nil, overloadedError("no replica of %s has spare capacity for batch requests", s.name)
 	case s.waiting.Len() >= limit:
-		s.rejected++
 		s.mu.Unlock()
 		return nil, overloadedError("the request queue is full: %d requests are already waiting for a replica of %s", limit, s.name)
 	}
@@ -321,7 +319,6 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 				continue
 			}
 			ready, newest := s.readyReplicas, s.newestWeights()
-			s.rejected++
 			s.mu.Unlock()
 			if w.suspect {
 				return nil, s.cancelWait(w, place, quarantinedRequestError(x.blamedCrashes))

@@ -223,13 +223,13 @@ func (g *Gateway) pruneConnsAndServices() {
 func (s *service) takeTrafficReport(now time.Time) *pb.ServiceTraffic {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := &pb.ServiceTraffic{JobId: s.id, Arrived: s.arrived, Refused: s.rejected, Waiting: s.pendingRequests(now)}
+	t := &pb.ServiceTraffic{JobId: s.id, Arrived: s.arrived, Waiting: s.pendingRequests(now)}
 	for e := s.waiting.Front(); e != nil; e = e.Next() {
 		s.longestWait = max(s.longestWait, now.Sub(e.Value.(*queuedRequest).enqueuedAt))
 	}
 	s.reportTrials(t, now)
 	t.LongestWaitMs = s.longestWait.Milliseconds()
-	s.arrived, s.rejected, s.longestWait = 0, 0, 0
+	s.arrived, s.longestWait = 0, 0
 	for id, r := range s.replicas {
 		if unresponsive := s.balancer.IsUnresponsive(id); unresponsive || r.outstanding > 0 || r.counts.completed > 0 || r.metrics.known || r.metrics.scaleMissing {
 			report := r.takeTrafficReport()
@@ -240,7 +240,7 @@ func (s *service) takeTrafficReport(now time.Time) *pb.ServiceTraffic {
 			delete(s.replicas, id)
 		}
 	}
-	if len(t.Replicas) == 0 && t.Arrived+t.Refused+int64(t.Waiting) == 0 {
+	if len(t.Replicas) == 0 && t.Arrived+int64(t.Waiting) == 0 {
 		return nil
 	}
 	return t
@@ -262,7 +262,7 @@ func (s *service) pendingRequests(now time.Time) int32 {
 func (r *replica) takeTrafficReport() *pb.ReplicaTraffic {
 	c := r.counts
 	r.counts = replicaCounters{}
-	return &pb.ReplicaTraffic{JobId: r.id, Outstanding: int32(r.outstanding), Ended: c.completed, Failed: c.failed, PromptTokens: c.promptTokens,
+	return &pb.ReplicaTraffic{JobId: r.id, Outstanding: int32(r.outstanding), Ended: c.completed, Failed: c.failed,
 		CompletionTokens: c.completionTokens, FirstByteMs: c.firstByte.Milliseconds(), Metric: r.metrics.scaleValue, MetricMissing: r.metrics.scaleMissing, EngineWaiting: r.metrics.queueDepth()}
 }
 
@@ -299,5 +299,5 @@ func (s *service) closeIdleConns(now time.Time, all bool) {
 func (s *service) isInUse() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.replicas) > 0 || s.arrived+s.rejected > 0
+	return len(s.replicas) > 0 || s.arrived > 0
 }

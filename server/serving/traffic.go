@@ -48,12 +48,10 @@ type gatewayState struct {
 
 // ReplicaStats holds the traffic of one replica since the current leader took over.
 type ReplicaStats struct {
-	Service         string
 	Outstanding     int           // requests in flight, over all gateways
 	Ended           int64         // finished requests
 	Failed          int64         // finished requests that the replica failed
 	FirstByte       time.Duration // sum of the times to first byte of finished requests
-	Tokens          int64         // completion tokens
 	queued          int           // requests waiting inside the engine; -1 if unknown
 	metric          float64       // latest value of ScaleSpec.metric
 	metricExpiresAt time.Duration // when metric becomes too old to use; 0 if there is no value

@@ -55,7 +55,7 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 		for _, reported := range s.Replicas {
 			u := t.replicas[reported.JobId]
 			if u == nil {
-				u = &ReplicaStats{Service: s.JobId}
+				u = &ReplicaStats{}
 				t.replicas[reported.JobId] = u
 				at, _ := slices.BinarySearch(f.replicas, reported.JobId)
 				f.replicas = slices.Insert(f.replicas, at, reported.JobId)
@@ -115,7 +115,6 @@ func (s *ReplicaStats) addReport(reported *pb.ReplicaTraffic) {
 	s.Ended += reported.Ended
 	s.Failed += reported.Failed
 	s.FirstByte += time.Duration(reported.FirstByteMs) * time.Millisecond
-	s.Tokens += reported.CompletionTokens
 }
 
 // subtractOutstanding removes the gateway's requests in flight from the replica statistics.

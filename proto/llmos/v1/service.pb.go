@@ -2713,7 +2713,6 @@ type ServiceTraffic struct {
 	LongestWaitMs int64             `protobuf:"varint,3,opt,name=longest_wait_ms,json=longestWaitMs,proto3" json:"longest_wait_ms,omitempty"`
 	Replicas      []*ReplicaTraffic `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Arrived       int64             `protobuf:"varint,5,opt,name=arrived,proto3" json:"arrived,omitempty"` // Number of requests received.
-	Refused       int64             `protobuf:"varint,6,opt,name=refused,proto3" json:"refused,omitempty"` // Number of requests rejected with 429 or 503 for lack of capacity.
 	// If true, a request that may have crashed a replica is waiting for a retry, which is called a
 	// trial. The leader lets one gateway at a time start trials.
 	WantsTrial    bool `protobuf:"varint,7,opt,name=wants_trial,json=wantsTrial,proto3" json:"wants_trial,omitempty"`
@@ -2787,13 +2786,6 @@ func (x *ServiceTraffic) GetArrived() int64 {
 	return 0
 }
 
-func (x *ServiceTraffic) GetRefused() int64 {
-	if x != nil {
-		return x.Refused
-	}
-	return 0
-}
-
 func (x *ServiceTraffic) GetWantsTrial() bool {
 	if x != nil {
 		return x.WantsTrial
@@ -2815,7 +2807,6 @@ type ReplicaTraffic struct {
 	Outstanding      int32                  `protobuf:"varint,2,opt,name=outstanding,proto3" json:"outstanding,omitempty"` // Current number of in-flight requests.
 	Ended            int64                  `protobuf:"varint,3,opt,name=ended,proto3" json:"ended,omitempty"`             // Number of requests that completed or failed.
 	Failed           int64                  `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"`           // Number of requests that failed because of the replica.
-	PromptTokens     int64                  `protobuf:"varint,5,opt,name=prompt_tokens,json=promptTokens,proto3" json:"prompt_tokens,omitempty"`
 	CompletionTokens int64                  `protobuf:"varint,6,opt,name=completion_tokens,json=completionTokens,proto3" json:"completion_tokens,omitempty"`
 	Metric           float64                `protobuf:"fixed64,7,opt,name=metric,proto3" json:"metric,omitempty"`                               // Latest value of the metric that ScaleSpec.metric names.
 	FirstByteMs      int64                  `protobuf:"varint,8,opt,name=first_byte_ms,json=firstByteMs,proto3" json:"first_byte_ms,omitempty"` // Time to first byte, summed over the requests counted in ended.
@@ -2884,13 +2875,6 @@ func (x *ReplicaTraffic) GetEnded() int64 {
 func (x *ReplicaTraffic) GetFailed() int64 {
 	if x != nil {
 		return x.Failed
-	}
-	return 0
-}
-
-func (x *ReplicaTraffic) GetPromptTokens() int64 {
-	if x != nil {
-		return x.PromptTokens
 	}
 	return 0
 }
@@ -3527,30 +3511,28 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\areplica\x18\xd9\x04 \x01(\tB\x05\x80\x99\x19\x80 R\areplica\x12\x19\n" +
 	"\arequest\x18\xda\x04 \x01(\x06R\arequest\x12\x16\n" +
 	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\x12(\n" +
-	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06beforeJ\x06\b\xdc\x04\x10\xdd\x04\"\xa6\x02\n" +
+	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06beforeJ\x06\b\xdc\x04\x10\xdd\x04\"\x92\x02\n" +
 	"\x0eServiceTraffic\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\x05R\awaiting\x12&\n" +
 	"\x0flongest_wait_ms\x18\x03 \x01(\x03R\rlongestWaitMs\x12<\n" +
 	"\breplicas\x18\x04 \x03(\v2\x18.llmos.v1.ReplicaTrafficB\x06\x88\x99\x19\x80\x80\x04R\breplicas\x12\x18\n" +
-	"\aarrived\x18\x05 \x01(\x03R\aarrived\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\x03R\arefused\x12\x1f\n" +
+	"\aarrived\x18\x05 \x01(\x03R\aarrived\x12\x1f\n" +
 	"\vwants_trial\x18\a \x01(\bR\n" +
 	"wantsTrial\x12!\n" +
-	"\ftrial_active\x18\b \x01(\bR\vtrialActive\"\xee\x02\n" +
+	"\ftrial_active\x18\b \x01(\bR\vtrialActiveJ\x04\b\x06\x10\a\"\xcf\x02\n" +
 	"\x0eReplicaTraffic\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12 \n" +
 	"\voutstanding\x18\x02 \x01(\x05R\voutstanding\x12\x14\n" +
 	"\x05ended\x18\x03 \x01(\x03R\x05ended\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\x12#\n" +
-	"\rprompt_tokens\x18\x05 \x01(\x03R\fpromptTokens\x12+\n" +
+	"\x06failed\x18\x04 \x01(\x03R\x06failed\x12+\n" +
 	"\x11completion_tokens\x18\x06 \x01(\x03R\x10completionTokens\x12\x16\n" +
 	"\x06metric\x18\a \x01(\x01R\x06metric\x12\"\n" +
 	"\rfirst_byte_ms\x18\b \x01(\x03R\vfirstByteMs\x12%\n" +
 	"\x0eengine_waiting\x18\t \x01(\x05R\rengineWaiting\x12\x12\n" +
 	"\x04mute\x18\n" +
 	" \x01(\bR\x04mute\x12%\n" +
-	"\x0emetric_missing\x18( \x01(\bR\rmetricMissing\"\x98\x02\n" +
+	"\x0emetric_missing\x18( \x01(\bR\rmetricMissingJ\x04\b\x05\x10\x06\"\x98\x02\n" +
 	"\x15ReportTrafficResponse\x12\x1a\n" +
 	"\bgateways\x18\x01 \x01(\x05R\bgateways\x12@\n" +
 	"\x05spent\x18\x02 \x03(\v2*.llmos.v1.ReportTrafficResponse.SpentEntryR\x05spent\x12(\n" +

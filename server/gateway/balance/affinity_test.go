@@ -207,7 +207,7 @@ func TestPrefixIndexSizeIsBounded(t *testing.T) {
 	if n := len(p.current) + len(p.previous); n > 200 {
 		t.Errorf("the prefix index has %d blocks, want at most 200", n)
 	}
-	if _, ok := p.lookup(9_999); !ok {
+	if p.lookup(9_999) == (blockHolders{}) {
 		t.Error("lookup() did not find the newest block, want it in the prefix index")
 	}
 }

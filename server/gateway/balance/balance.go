@@ -16,7 +16,6 @@ import (
 // Replica describes a replica that can receive requests.
 type Replica struct {
 	ID          string
-	Addr        string // host:port
 	Concurrency int    // maximum requests in flight from this gateway; 0 means unlimited
 	Unhealthy   bool   // failing its health check; unlike a healthy replica, never bypasses an open circuit
 	CacheEpoch  uint64 // changes when the replica clears its prefix cache
@@ -48,14 +47,12 @@ type Outcome struct {
 	Exited       bool          // the replica's process has exited
 	Unresponsive bool          // the attempt was abandoned before the replica sent anything
 	FirstToken   time.Duration // from Request.Now to the first response content
-	Tokens       int           // completion tokens; 0 if unknown
 }
 
 // EngineLoad holds the load metrics that a replica's engine reports.
 type EngineLoad struct {
-	Now     time.Time // time of the scrape
-	Running int       // requests being processed, from all gateways
-	Waiting int       // requests accepted but not started
+	Running int // requests being processed, from all gateways
+	Waiting int // requests accepted but not started
 }
 
 // Policy configures a Balancer.

@@ -11,7 +11,7 @@ func newTestBalancer(ids ...string) *Balancer {
 	g := New(Policy{PrefixAffinity: true})
 	set := make([]Replica, len(ids))
 	for i, id := range ids {
-		set[i] = Replica{ID: id, Addr: id + ":80", Concurrency: 2}
+		set[i] = Replica{ID: id, Concurrency: 2}
 	}
 	g.SetReplicas(set)
 	return g

@@ -41,12 +41,12 @@ func (p *prefixIndex) resize(replicas int) {
 	p.generationSize = min(max(replicas*indexedBlocksPerReplica, minIndexedBlocks), maxIndexedBlocks) / 2
 }
 
-func (p *prefixIndex) lookup(block uint64) (blockHolders, bool) {
+func (p *prefixIndex) lookup(block uint64) blockHolders {
 	h, ok := p.current[block]
 	if !ok {
-		h, ok = p.previous[block]
+		h = p.previous[block]
 	}
-	return h, ok
+	return h
 }
 
 // add records that the replica in slot has cached the blocks.

@@ -17,7 +17,7 @@ func (bl *Balancer) matchPrefixes(c *prefixMatch, blocks []uint64) {
 	common := 0
 	filter := uint64(1<<filterBits - 1) // the replicas that have received all common blocks so far
 	for k, block := range blocks {
-		h, _ := bl.prefixes.lookup(block)
+		h := bl.prefixes.lookup(block)
 		if h.isCommon() {
 			c.endCommonMatch(filter&^h.filter(), k)
 			filter &= h.filter()

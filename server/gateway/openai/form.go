@@ -37,8 +37,6 @@ func ParseMultipartRequest(contentType string, body []byte) (ModelRequest, error
 				return a, invalidParamError("model", "the model field appears more than once or is too long")
 			}
 			a.Model = string(value)
-		case name == "stream":
-			a.Stream = string(value) == "true"
 		}
 	}
 	if a.Model == "" {

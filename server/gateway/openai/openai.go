@@ -18,7 +18,6 @@ import (
 // body.
 type ModelRequest struct {
 	Model              string
-	Stream             bool     // the client requests an event stream
 	Store              bool     // the replica stores the response for later retrieval
 	PreviousResponseID string   // stored response that the request continues, if any
 	Prompt             []byte   // raw JSON of the first member in promptKeys; nil if there is none
@@ -114,7 +113,6 @@ func parseJSONRequest(body []byte, skipStrings bool) (ModelRequest, error) {
 			a.modelTo = a.modelFrom + len(value)
 		case string(key) == "stream":
 			streams++
-			a.Stream = string(value) == "true"
 		case string(key) == "store":
 			a.Store = string(value) == "true"
 		case string(key) == "previous_response_id" && value[0] == '"':

@@ -22,7 +22,7 @@ func TestParseJSONRequestFindsTopLevelModel(t *testing.T) {
 		}
 	}
 	a, err := ParseJSONRequest([]byte(`{"messages":[{"content":"hi"}],"stream":true,"model":"m"}`))
-	if err != nil || !a.Stream || string(a.Prompt) != `[{"content":"hi"}]` {
+	if err != nil || string(a.Prompt) != `[{"content":"hi"}]` {
 		t.Errorf("ParseJSONRequest() = %+v, %v, want a streaming request with the messages as its prompt", a, err)
 	}
 }

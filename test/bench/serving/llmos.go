@@ -61,11 +61,13 @@ func (l *llmosRouter) onFirstToken(f *routedRequest) {
 }
 
 func (l *llmosRouter) onDone(f *routedRequest) {
-	l.balancer.RecordOutcome(replicaID(f.engine), balancerRequest(f.request), balance.Outcome{Elapsed: wallTime(f.lastTokenAt).Sub(wallTime(f.sent)), Responded: true, Tokens: f.answer})
+	l.balancer.RecordOutcome(replicaID(f.engine), balancerRequest(f.request),
+		balance.Outcome{Elapsed: wallTime(f.lastTokenAt).Sub(wallTime(f.sent)), Responded: true})
 }
 
 func (l *llmosRouter) observe(now float64, ready []*engine) {
 	for _, e := range ready {
-		l.balancer.ObserveEngineLoad(replicaID(e), balance.EngineLoad{Now: wallTime(now), Waiting: len(e.waiting), Running: len(e.prefilling) + len(e.decoding)})
+		l.balancer.ObserveEngineLoad(replicaID(e),
+			balance.EngineLoad{Waiting: len(e.waiting), Running: len(e.prefilling) + len(e.decoding)})
 	}
 }
