@@ -45,9 +45,8 @@ type Config struct {
 	CollectInterval  time.Duration // interval between garbage collection scans; default 10 s
 	// Interval between state hash checks on an active log; default 60 s.
 	VerifyInterval time.Duration
-	PlanInterval   time.Duration    // interval between passes while jobs stay pending; default 5 s
-	VerifyEntries  uint64           // log entries that force a state hash check; default 1,000
-	Policy         scheduler.Policy // defaults that the replicated scheduler configuration overrides
+	PlanInterval   time.Duration // interval between passes while jobs stay pending; default 5 s
+	VerifyEntries  uint64        // log entries that force a state hash check; default 1,000
 	// Interval between charges of a running task's measured GPU time; default 5 min.
 	GPUChargeInterval time.Duration
 	// Largest gang whose assignments contain the gang's lists; default 16. See gang_list.go.

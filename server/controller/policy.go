@@ -24,35 +24,21 @@ var (
 		"none": scheduler.BackfillNone}
 )
 
-// schedulerPolicy returns the effective scheduler policy: Config.Policy overridden by the
-// replicated scheduler configuration.
+// schedulerPolicy returns the scheduler policy that follows from the replicated scheduler configuration.
 func (c *Controller) schedulerPolicy() scheduler.Policy {
-	p, config := c.cfg.Policy, c.st.SchedulerConfig()
-	if order, known := orderByName[config.GetOrder()]; known {
-		p.Order = order
+	config := c.st.SchedulerConfig()
+	batch := usageforecast.MaxBatchWithin(&c.planning.passCost, targetPassDuration.Seconds(), maxGangsPerPlan)
+	return scheduler.Policy{
+		Order:           orderByName[config.GetOrder()],
+		Backfill:        backfillByName[config.GetBackfill()],
+		NoPreempt:       config.GetNoPreempt(),
+		HoldAfterMS:     config.GetHoldAfterMs(),
+		MinRunMS:        config.GetMinRunMs(),
+		RestartMS:       config.GetRestartMs(),
+		ClaimMS:         config.GetClaimMs(),
+		MaxReservations: int(max(config.GetReservationsMax(), 0)),
+		MaxGangs:        max(minGangsPerPlan, batch),
 	}
-	if backfill, known := backfillByName[config.GetBackfill()]; known {
-		p.Backfill = backfill
-	}
-	p.NoPreempt = p.NoPreempt || config.GetNoPreempt()
-	for _, f := range []struct {
-		field *int64
-		value int64
-	}{
-		{&p.HoldAfterMS, config.GetHoldAfterMs()}, {&p.MinRunMS, config.GetMinRunMs()},
-		{&p.RestartMS, config.GetRestartMs()}, {&p.ClaimMS, config.GetClaimMs()},
-	} {
-		if f.value != 0 {
-			*f.field = f.value
-		}
-	}
-	if p.MaxGangs == 0 {
-		p.MaxGangs = max(minGangsPerPlan, usageforecast.MaxBatchWithin(&c.planning.passCost, targetPassDuration.Seconds(), maxGangsPerPlan))
-	}
-	if n := config.GetReservationsMax(); n > 0 {
-		p.MaxReservations = int(n)
-	}
-	return p
 }
 
 // decayedUsageCache caches the exponentially decayed average share of the cluster that each user

@@ -167,9 +167,9 @@ func (r *csvReader) intField(column string, low, high int64) (int64, error) {
 	return n, nil
 }
 
-// secondsFieldAsMillis parses a field in seconds, which must be at least low, and returns
+// secondsFieldAsMillis parses a field in seconds, which must not be negative, and returns
 // milliseconds.
-func (r *csvReader) secondsFieldAsMillis(column string, low int64) (int64, error) {
+func (r *csvReader) secondsFieldAsMillis(column string) (int64, error) {
 	s, err := r.numericField(column)
 	if err != nil {
 		return 0, err
@@ -178,8 +178,9 @@ func (r *csvReader) secondsFieldAsMillis(column string, low int64) (int64, error
 	if err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
 		return 0, r.fieldErrorf(column, "invalid number of seconds %s", quoteTruncated(s)).Hint("use a decimal number, such as 66.0")
 	}
-	if f < float64(low) {
-		return 0, r.fieldErrorf(column, "invalid number of seconds %s: must not be negative", s).Hint("times and durations must be at least %d", low)
+	if f < 0 {
+		return 0, r.fieldErrorf(column, "invalid number of seconds %s: must not be negative", s).
+			Hint("times and durations must be at least 0")
 	}
 	if f > maxSeconds {
 		return 0, r.fieldErrorf(column, "the value of %s seconds is too large", s).Hint("the limit is %d; check that the unit is seconds", int64(maxSeconds))

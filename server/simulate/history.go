@@ -294,9 +294,9 @@ func (r *HistoryRecord) toJob(name string, line int) (j TraceJob, ran bool, err 
 		return j, false, bad("end", "the job ends %.3f s before it starts", r.Start-r.End).Hint("the times must satisfy submit <= start <= end")
 	}
 	ms := func(s float64) int64 { return int64(math.Round(s * 1000)) }
-	j = TraceJob{Name: r.ID, User: r.User, Queue: r.Queue, Submit: ms(r.Submit), Start: ms(r.Start), End: ms(r.End), Tasks: r.Tasks, GPUs: r.GPUs,
-		CPUMilli: r.CPUMilli, MemoryBytes: r.MemoryBytes, Models: parseGPUModels(r.Model), State: r.State, Attempts: r.Attempts}
-	j.Duration = max(1, j.End-j.Start)
+	j = TraceJob{Name: r.ID, User: r.User, Queue: r.Queue, Submit: ms(r.Submit), Tasks: r.Tasks, GPUs: r.GPUs,
+		CPUMilli: r.CPUMilli, MemoryBytes: r.MemoryBytes, Models: parseGPUModels(r.Model)}
+	j.Duration = max(1, ms(r.End)-ms(r.Start))
 	if run := ms(r.Run); run > 0 {
 		if run > j.Duration {
 			return j, false, bad("run", "the job's run time is %.3f s, but its start and end are only %.3f s apart", r.Run, r.End-r.Start).

@@ -5,16 +5,13 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/scheduler"
 )
 
-// Policy is a named scheduling policy, expressed both as replicated configuration and as scheduler
-// settings.
+// Policy is a named scheduling policy.
 type Policy struct {
 	Name        string
 	Description string // one line of help text
 	Config      *pb.SchedulerConfig
-	Planner     scheduler.Policy
 }
 
 // DefaultPolicy is the policy of a new cluster.
@@ -23,19 +20,15 @@ const DefaultPolicy = "fair"
 // Policies returns the policies that can be simulated, simplest first.
 func Policies() []Policy {
 	return []Policy{
-		{"fifo", "Start jobs in submission order, without backfill.", &pb.SchedulerConfig{Order: "fifo", Backfill: "none", NoPreempt: true},
-			scheduler.Policy{Order: scheduler.OrderFIFO, Backfill: scheduler.BackfillNone, NoPreempt: true}},
+		{"fifo", "Start jobs in submission order, without backfill.",
+			&pb.SchedulerConfig{Order: "fifo", Backfill: "none", NoPreempt: true}},
 		{"fifo+easy", "Use submission order, and backfill jobs that do not delay the first blocked job.",
-			&pb.SchedulerConfig{Order: "fifo", Backfill: "easy", NoPreempt: true},
-			scheduler.Policy{Order: scheduler.OrderFIFO, Backfill: scheduler.BackfillEASY, NoPreempt: true}},
+			&pb.SchedulerConfig{Order: "fifo", Backfill: "easy", NoPreempt: true}},
 		{"fifo+conservative", "Use submission order, and backfill jobs that do not delay any blocked job.",
-			&pb.SchedulerConfig{Order: "fifo", Backfill: "conservative", NoPreempt: true},
-			scheduler.Policy{Order: scheduler.OrderFIFO, Backfill: scheduler.BackfillConservative, NoPreempt: true}},
-		{"fair", "Use fair share between queues, with EASY backfill.", &pb.SchedulerConfig{Order: "fair", Backfill: "easy"},
-			scheduler.Policy{Order: scheduler.OrderFair, Backfill: scheduler.BackfillEASY}},
+			&pb.SchedulerConfig{Order: "fifo", Backfill: "conservative", NoPreempt: true}},
+		{"fair", "Use fair share between queues, with EASY backfill.", &pb.SchedulerConfig{Order: "fair", Backfill: "easy"}},
 		{"las", "Use fair share between queues, then favor the jobs with the least expected remaining work.",
-			&pb.SchedulerConfig{Order: "las", Backfill: "easy"},
-			scheduler.Policy{Order: scheduler.OrderIndex, Backfill: scheduler.BackfillEASY}},
+			&pb.SchedulerConfig{Order: "las", Backfill: "easy"}},
 	}
 }
 

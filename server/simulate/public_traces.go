@@ -27,7 +27,7 @@ func readPhillyTrace(t *csvReader) ([]TraceJob, error) {
 		if err != nil {
 			return nil, err
 		}
-		duration, err := t.secondsFieldAsMillis("duration", 0)
+		duration, err := t.secondsFieldAsMillis("duration")
 		if err != nil {
 			return nil, err
 		}
@@ -114,10 +114,10 @@ func readOpenbTrace(t *csvReader) ([]TraceJob, error) {
 		if err := t.parseOpenbResources(&j); err != nil {
 			return nil, err
 		}
-		if j.Submit, err = t.secondsFieldAsMillis("creation_time", 0); err != nil {
+		if j.Submit, err = t.secondsFieldAsMillis("creation_time"); err != nil {
 			return nil, err
 		}
-		deletedAt, err := t.secondsFieldAsMillis("deletion_time", 0)
+		deletedAt, err := t.secondsFieldAsMillis("deletion_time")
 		if err != nil {
 			return nil, err
 		}
@@ -127,7 +127,7 @@ func readOpenbTrace(t *csvReader) ([]TraceJob, error) {
 		}
 		j.Duration = max(1, deletedAt-j.Submit)
 		if scheduled := t.rawField("scheduled_time"); scheduled != "" { // the run time starts at scheduled_time
-			at, err := t.secondsFieldAsMillis("scheduled_time", 0)
+			at, err := t.secondsFieldAsMillis("scheduled_time")
 			if err != nil {
 				return nil, err
 			}
@@ -210,10 +210,10 @@ func readPolluxTrace(t *csvReader) ([]TraceJob, error) {
 		if j.User, err = t.nameField("application"); err != nil {
 			return nil, err
 		}
-		if j.Submit, err = t.secondsFieldAsMillis("time", 0); err != nil {
+		if j.Submit, err = t.secondsFieldAsMillis("time"); err != nil {
 			return nil, err
 		}
-		if j.Duration, err = t.secondsFieldAsMillis("duration", 0); err != nil {
+		if j.Duration, err = t.secondsFieldAsMillis("duration"); err != nil {
 			return nil, err
 		}
 		j.Duration = max(1, j.Duration)

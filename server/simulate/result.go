@@ -10,39 +10,38 @@ import (
 // Result is the outcome of a simulation. Means and quantiles are computed over the finished jobs.
 // Quantiles use the nearest-rank method.
 type Result struct {
-	Policy     string
-	Jobs       int
-	Impossible int // jobs that do not fit the empty cluster; excluded from all metrics
-	Refused    int // jobs rejected at submission; also excluded
-	Devices    int
+	Policy     string `json:"policy"`
+	Jobs       int    `json:"jobs"`
+	Impossible int    `json:"impossible"` // jobs that do not fit the empty cluster; excluded from all metrics
+	Refused    int    `json:"refused"`    // jobs rejected at submission; also excluded
+	Devices    int    `json:"devices"`
 
-	JCT      Distribution // job completion time: seconds from submit to finish
-	Queue    Distribution // seconds pending, before the first start and after each preemption
-	Slowdown Distribution // bounded slowdown: max(1, (finish - submit) / max(work, 10 s))
-	Makespan float64      // seconds from the first submit to the last finish
+	JCT      Distribution `json:"jct_s"`      // job completion time: seconds from submit to finish
+	Queue    Distribution `json:"queue_s"`    // seconds pending, before the first start and after each preemption
+	Slowdown Distribution `json:"slowdown"`   // bounded slowdown: max(1, (finish - submit) / max(work, 10 s))
+	Makespan float64      `json:"makespan_s"` // seconds from the first submit to the last finish
 
-	Utilisation   float64 // allocated device seconds / (devices x makespan)
-	Fragmented    float64 // share of idle device time that the typical task mix cannot use
-	Goodput       float64 // useful device seconds / allocated device seconds
-	Unfair        float64 // share of jobs with a finish-time fairness above 1.05
-	WorstFairness float64 // highest finish-time fairness
-	Jain          float64 // Jain's index of users' device time over their fair share; 1 is fair
-	Preemptions   int
-	LostWork      float64 // device seconds repeated after preemptions
-	Restarts      float64 // device seconds spent on restarts
+	Utilisation   float64 `json:"utilisation"` // allocated device seconds / (devices x makespan)
+	Goodput       float64 `json:"goodput"`     // useful device seconds / allocated device seconds
+	Fragmented    float64 `json:"fragmented"`  // share of idle device time that the typical task mix cannot use
+	Unfair        float64 `json:"unfair"`      // share of jobs with a finish-time fairness above 1.05
+	WorstFairness float64 `json:"worst_rho"`   // highest finish-time fairness
+	Jain          float64 `json:"jain"`        // Jain's index of users' device time over their fair share; 1 is fair
+	Preemptions   int     `json:"preemptions"`
+	LostWork      float64 `json:"lost_work_device_s"` // device seconds repeated after preemptions
+	Restarts      float64 `json:"restarts_device_s"`  // device seconds spent on restarts
 
-	Users []UserStats // highest mean slowdown first
+	Users []UserStats `json:"users"` // highest mean slowdown first
 
-	Load     []LoadSample // load over time, downsampled
-	Bars     []GanttBar   // Gantt chart bars
-	Rows     []string     // node name of each Gantt chart row
-	Outcomes []JobOutcome // one per finished job, in order of completion
+	Load     []LoadSample `json:"-"` // load over time, downsampled
+	Bars     []GanttBar   `json:"-"` // Gantt chart bars
+	Rows     []string     `json:"-"` // node name of each Gantt chart row
+	Outcomes []JobOutcome `json:"-"` // one per finished job, in order of completion
 }
 
 // JobOutcome is the result for one job. Times are relative to the start of the trace.
 type JobOutcome struct {
 	Job, User             string
-	Devices               int
 	Submit, Start, Finish time.Duration
 	Work                  time.Duration
 	Runs                  int // attempts that ran
@@ -127,7 +126,7 @@ func (s *simulation) buildResult() *Result {
 	first, last, useful := time.Duration(math.MaxInt64), time.Duration(0), 0.0
 	var jct []float64
 	for _, j := range m.done {
-		r.Outcomes = append(r.Outcomes, JobOutcome{Job: j.trace.Name, User: m.users[j.user], Devices: j.trace.TotalGPUs(), Submit: j.submit,
+		r.Outcomes = append(r.Outcomes, JobOutcome{Job: j.trace.Name, User: m.users[j.user], Submit: j.submit,
 			Start: j.firstRun, Finish: j.finished, Work: j.work, Runs: j.attempts})
 		jct = append(jct, (j.finished - j.submit).Seconds())
 		queue = append(queue, (j.finished - j.submit - j.allocatedTime).Seconds())

@@ -3,7 +3,6 @@ package simulate
 import (
 	"container/heap"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -28,7 +27,6 @@ type simulation struct {
 	now        time.Duration // virtual time since the start of the trace
 
 	agents            map[string]*simulatedAgent
-	agentsInOrder     []*simulatedAgent // in the order of Options.Nodes
 	agentsWithReports []*simulatedAgent // agents with queued reports, in order of first report
 	completions       completionHeap
 	nextJob           int // index of the next job to submit
@@ -51,7 +49,7 @@ func newSimulation(ctx context.Context, o Options, p Policy) (*simulation, error
 	for i, t := range shuffleSimultaneousJobs(o.Jobs, o.Seed) {
 		w.jobs = append(w.jobs, newSimulatedJob(i, t))
 	}
-	if _, err := w.applyCommand(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
+	if err := w.applyCommand(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
 		Meta: &pb.ClusterMeta{ClusterId: clusterID, Name: "simulated", StateVersion: fsm.StateVersion, CreatedMs: startUnixMS}}}}); err != nil {
 		return nil, err
 	}
@@ -60,14 +58,14 @@ func newSimulation(ctx context.Context, o Options, p Policy) (*simulation, error
 	}
 	w.controller = controller.New(controller.Config{LeaderID: "s-simulated", UnreachableAfter: forever, HeartbeatInterval: forever,
 		JobRetention: jobRetention, MaxRetainedJobs: maxRetainedJobs, RequestRetention: jobRetention, CollectInterval: jobRetention,
-		VerifyInterval: forever, VerifyEntries: 1 << 60, PlanInterval: planInterval, Policy: p.Planner}, w.machine.State(), 0)
+		VerifyInterval: forever, VerifyEntries: 1 << 60, PlanInterval: planInterval}, w.machine.State(), 0)
 	w.stats = newStatsRecorder(o.Nodes, w.jobs)
 	for i := range o.Nodes {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
 		a := newSimulatedAgent(w, i, &o.Nodes[i])
-		w.agents[a.node.Id], w.agentsInOrder = a, append(w.agentsInOrder, a)
+		w.agents[a.node.Id] = a
 		w.controller.Step(controller.SessionOpened{NodeID: a.node.Id, Session: 1,
 			Hello: &pb.Hello{Node: a.node, Protocol: compat.ProtocolVersion, ClusterId: clusterID}}, 0)
 	}
@@ -79,7 +77,8 @@ func newSimulation(ctx context.Context, o Options, p Policy) (*simulation, error
 
 // configurePolicyAndQueues stores the policy and the trace's queues in the state.
 func (s *simulation) configurePolicyAndQueues(p Policy) error {
-	if _, err := s.applyCommand(&pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: p.Config}}}); err != nil {
+	if err := s.applyCommand(&pb.Command{Op: &pb.Command_SetSchedulerConfig{
+		SetSchedulerConfig: &pb.SetSchedulerConfig{Config: p.Config}}}); err != nil {
 		return fmt.Errorf("cannot set the scheduling policy: %w", err)
 	}
 	set := &pb.SetQueues{}
@@ -93,7 +92,7 @@ func (s *simulation) configurePolicyAndQueues(p Policy) error {
 	if len(set.Queues) == 0 {
 		return nil
 	}
-	if _, err := s.applyCommand(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: set}}); err != nil {
+	if err := s.applyCommand(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: set}}); err != nil {
 		return fmt.Errorf("cannot create the queues of the trace: %w", err)
 	}
 	return nil
@@ -255,12 +254,12 @@ func (s *simulation) applyEntry(commands []*pb.Command) []*pb.Result {
 }
 
 // applyCommand applies one command. A fault in the result is returned as an error.
-func (s *simulation) applyCommand(command *pb.Command) (*pb.Result, error) {
+func (s *simulation) applyCommand(command *pb.Command) error {
 	r := s.applyEntry([]*pb.Command{command})[0]
 	if f := r.GetFault(); f != nil {
-		return nil, fault.Of(f)
+		return fault.Of(f)
 	}
-	return r, s.machine.Diverged()
+	return s.machine.Diverged()
 }
 
 // explainFirstPending returns the reason why the first pending job is pending.
@@ -271,7 +270,7 @@ func (s *simulation) explainFirstPending() string {
 			return fmt.Sprintf("job %s is pending: %s", s.byID[j.Id].trace.Name, reason)
 		}
 	}
-	return errors.New("no job is pending").Error()
+	return "no job is pending"
 }
 
 // simulatedJob tracks one trace job during a simulation.

@@ -25,7 +25,7 @@ func (r *Result) MetricRows() []MetricRow {
 		}
 	}
 	percent := func(part float64) string { return fmt.Sprintf("%.1f", 100*part) }
-	figures := []MetricRow{
+	return []MetricRow{
 		{"job completion, mean s", formatSeconds(r.JCT.Mean)}, {"  median", formatSeconds(r.JCT.P50)}, {"  p99", formatSeconds(r.JCT.P99)},
 		{"queue wait, mean s", formatSeconds(r.Queue.Mean)}, {"  median", formatSeconds(r.Queue.P50)}, {"  p99", formatSeconds(r.Queue.P99)},
 		{"bounded slowdown, mean", formatRatio(r.Slowdown.Mean)}, {"  median", formatRatio(r.Slowdown.P50)}, {"  p99", formatRatio(r.Slowdown.P99)},
@@ -41,7 +41,6 @@ func (r *Result) MetricRows() []MetricRow {
 		{"starved users", strconv.Itoa(starved)},
 		{"most delayed user", displayUserName(worst.Name)}, {"  mean slowdown", formatRatio(worst.Slowdown)}, {"  longest wait, s", formatSeconds(worst.WaitWorst)},
 	}
-	return figures
 }
 
 func displayUserName(user string) string {
@@ -63,34 +62,4 @@ func formatRatio(x float64) string {
 		return fmt.Sprintf("%.0f", x)
 	}
 	return fmt.Sprintf("%.3f", x)
-}
-
-// Summary is the JSON form of a Result, without chart data.
-type Summary struct {
-	Policy        string       `json:"policy"`
-	Jobs          int          `json:"jobs"`
-	Impossible    int          `json:"impossible"`
-	Refused       int          `json:"refused"`
-	Devices       int          `json:"devices"`
-	JCT           Distribution `json:"jct_s"`
-	Queue         Distribution `json:"queue_s"`
-	Slowdown      Distribution `json:"slowdown"`
-	Makespan      float64      `json:"makespan_s"`
-	Utilisation   float64      `json:"utilisation"`
-	Goodput       float64      `json:"goodput"`
-	Fragmented    float64      `json:"fragmented"`
-	Unfair        float64      `json:"unfair"`
-	WorstFairness float64      `json:"worst_rho"`
-	Jain          float64      `json:"jain"`
-	Preemptions   int          `json:"preemptions"`
-	LostWork      float64      `json:"lost_work_device_s"`
-	Restarts      float64      `json:"restarts_device_s"`
-	Users         []UserStats  `json:"users"`
-}
-
-// Summary returns the result's metrics for JSON output. See Result for the field definitions.
-func (r *Result) Summary() Summary {
-	return Summary{Policy: r.Policy, Jobs: r.Jobs, Impossible: r.Impossible, Refused: r.Refused, Devices: r.Devices, JCT: r.JCT, Queue: r.Queue,
-		Slowdown: r.Slowdown, Makespan: r.Makespan, Utilisation: r.Utilisation, Goodput: r.Goodput, Fragmented: r.Fragmented, Unfair: r.Unfair,
-		WorstFairness: r.WorstFairness, Jain: r.Jain, Preemptions: r.Preemptions, LostWork: r.LostWork, Restarts: r.Restarts, Users: r.Users}
 }

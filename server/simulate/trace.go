@@ -59,8 +59,8 @@ const (
 	maxMemoryBytes = 1 << 56
 )
 
-// TraceJob is one job of a trace. Times are in milliseconds. Submit, Start and End are relative to
-// the file's own origin, so only their differences are meaningful.
+// TraceJob is one job of a trace. Times are in milliseconds. Submit is relative to the file's own
+// origin, so only differences are meaningful.
 type TraceJob struct {
 	Name  string
 	User  string // empty if the format has no users
@@ -68,8 +68,6 @@ type TraceJob struct {
 
 	Submit   int64
 	Duration int64 // run time on the requested resources; at least 1
-	Start    int64 // history only; otherwise 0
-	End      int64 // history only; otherwise 0
 
 	Tasks       int      // at least 1
 	GPUs        int      // devices per task; 1 if GPUMilli is below 1000
@@ -77,9 +75,6 @@ type TraceJob struct {
 	CPUMilli    int64    // per task
 	MemoryBytes int64    // per task
 	Models      []string // allowed device models, sorted; empty means any
-
-	State    string // history only: the final state
-	Attempts int    // history only: the number of attempts
 }
 
 // TotalGPUs returns the number of devices that the job uses. A shared device counts as one.

@@ -33,8 +33,9 @@ func readTestTrace(t *testing.T, name string) *simulate.Trace {
 func formatTrace(t *simulate.Trace) string {
 	out := fmt.Sprintln(t.Format)
 	for _, j := range t.Jobs {
-		out += fmt.Sprintf("%s user=%s queue=%s submit=%d run=%d tasks=%d gpus=%d/%d cpu=%d memory=%d %v %s\n", j.Name, j.User, j.Queue, j.Submit,
-			j.Duration, j.Tasks, j.GPUs, j.GPUMilli, j.CPUMilli, j.MemoryBytes, j.Models, j.State)
+		out += fmt.Sprintf("%s user=%s queue=%s submit=%d run=%d tasks=%d gpus=%d/%d cpu=%d memory=%d %v\n",
+			j.Name, j.User, j.Queue, j.Submit,
+			j.Duration, j.Tasks, j.GPUs, j.GPUMilli, j.CPUMilli, j.MemoryBytes, j.Models)
 	}
 	return out
 }
@@ -42,23 +43,23 @@ func formatTrace(t *simulate.Trace) string {
 func TestReadTraceParsesEveryFormat(t *testing.T) {
 	for name, want := range map[string]string{
 		"philly.csv": `Philly
-philly-2 user=bbbb queue=bbbb submit=0 run=3600000 tasks=2 gpus=8/1000 cpu=0 memory=0 [] 
-philly-1 user=aaaa queue=aaaa submit=30000 run=66000 tasks=1 gpus=1/1000 cpu=0 memory=0 [] 
-philly-3 user=aaaa queue=aaaa submit=60000 run=120500 tasks=3 gpus=4/1000 cpu=0 memory=0 [] 
-philly-4 user=cccc queue=cccc submit=120000 run=1 tasks=1 gpus=4/1000 cpu=0 memory=0 [] 
+philly-2 user=bbbb queue=bbbb submit=0 run=3600000 tasks=2 gpus=8/1000 cpu=0 memory=0 []
+philly-1 user=aaaa queue=aaaa submit=30000 run=66000 tasks=1 gpus=1/1000 cpu=0 memory=0 []
+philly-3 user=aaaa queue=aaaa submit=60000 run=120500 tasks=3 gpus=4/1000 cpu=0 memory=0 []
+philly-4 user=cccc queue=cccc submit=120000 run=1 tasks=1 gpus=4/1000 cpu=0 memory=0 []
 `,
 		"openb.csv": `openb
-pod-0 user= queue= submit=0 run=990000 tasks=1 gpus=1/500 cpu=4000 memory=8589934592 [] 
-pod-1 user= queue= submit=60000 run=300000 tasks=1 gpus=2/1000 cpu=8000 memory=17179869184 [T4 V100M16] 
-pod-2 user= queue= submit=120000 run=1 tasks=1 gpus=0/0 cpu=2000 memory=4294967296 [] 
+pod-0 user= queue= submit=0 run=990000 tasks=1 gpus=1/500 cpu=4000 memory=8589934592 []
+pod-1 user= queue= submit=60000 run=300000 tasks=1 gpus=2/1000 cpu=8000 memory=17179869184 [T4 V100M16]
+pod-2 user= queue= submit=120000 run=1 tasks=1 gpus=0/0 cpu=2000 memory=4294967296 []
 `,
 		"pollux.csv": `Pollux
-cifar10-0 user=cifar10 queue= submit=107000 run=812500 tasks=6 gpus=1/1000 cpu=0 memory=0 [] 
-ncf-1 user=ncf queue= submit=135000 run=60000 tasks=1 gpus=1/1000 cpu=0 memory=0 [] 
+cifar10-0 user=cifar10 queue= submit=107000 run=812500 tasks=6 gpus=1/1000 cpu=0 memory=0 []
+ncf-1 user=ncf queue= submit=135000 run=60000 tasks=1 gpus=1/1000 cpu=0 memory=0 []
 `,
 		"history.csv": `llmos history
-train-1 user=ann queue=vision submit=0 run=90000 tasks=4 gpus=8/1000 cpu=16000 memory=34359738368 [H100-80GB] succeeded
-share-1 user=bob queue=default submit=30000 run=10000 tasks=1 gpus=1/250 cpu=1000 memory=1073741824 [] failed
+train-1 user=ann queue=vision submit=0 run=90000 tasks=4 gpus=8/1000 cpu=16000 memory=34359738368 [H100-80GB]
+share-1 user=bob queue=default submit=30000 run=10000 tasks=1 gpus=1/250 cpu=1000 memory=1073741824 []
 `,
 	} {
 		if got := formatTrace(readTestTrace(t, name)); got != want {
@@ -91,7 +92,7 @@ func TestJSONAndCSVExportsOfJobHistoryReadBackIdentically(t *testing.T) {
 // TestTraceReaderAcceptsCSVResavedByOtherTools covers integers with a decimal point, reformatted
 // column names, and semicolons or tabs as separators.
 func TestTraceReaderAcceptsCSVResavedByOtherTools(t *testing.T) {
-	want := "llmos history\na-1 user= queue= submit=0 run=2500 tasks=2 gpus=1/1000 cpu=500 memory=1024 [] \n"
+	want := "llmos history\na-1 user= queue= submit=0 run=2500 tasks=2 gpus=1/1000 cpu=500 memory=1024 []\n"
 	for _, text := range []string{
 		`{"id":"a-1","user":null,"submit":5.0,"start":6.5,"end":9.0,"tasks":2.0,"gpus":1.0,"cpu_milli":500.0,"memory_bytes":1.024e3}`,
 		"\n\nID;User;Queue;Submit;Start;End;Tasks;GPUs;CPU Milli;Memory Bytes\na-1;;;5;6,5;9,0;2;1;500;1024\n",

@@ -54,7 +54,7 @@ type report struct {
 	Jobs     int                `json:"jobs,omitempty"`
 	GPUs     int                `json:"gpus,omitempty"`
 	Policies []result           `json:"policies,omitempty"`
-	Product  []simulate.Summary `json:"product,omitempty"`
+	Product  []*simulate.Result `json:"product,omitempty"`
 	Kueue    *kueueResult       `json:"kueue,omitempty"`
 }
 
@@ -187,7 +187,7 @@ func runProduct(o options, jobs []simulate.TraceJob, nodes int, f *report) error
 	if err != nil {
 		return err
 	}
-	f.Product = append(f.Product, r.Summary())
+	f.Product = append(f.Product, r)
 	fmt.Printf("\nthe first %d jobs in %.0f s through the real state machine, scheduler and control loop (llmos simulate --policy las), beside the same jobs above:\n", len(jobs), time.Since(began).Seconds())
 	fmt.Printf("  %-26s slowdown %.3f, p99 %.3f; JCT %.0f s; %d preemptions; worst user %s %.3f\n", "product", r.Slowdown.Mean, r.Slowdown.P99, r.JCT.Mean,
 		r.Preemptions, r.Users[0].Name, r.Users[0].Slowdown)

@@ -187,7 +187,7 @@ func showSimulation(a *clibase.App, s *simulateFlags, results []*simulate.Result
 	if s.format.JSON {
 		out := json.NewEncoder(a.Out)
 		for _, r := range results {
-			if err := out.Encode(r.Summary()); err != nil {
+			if err := out.Encode(r); err != nil {
 				return fmt.Errorf("cannot print the result: %w", err)
 			}
 		}
