@@ -101,24 +101,19 @@ func (c *Controller) partitionElasticJobs(pending []scheduler.Job) (measured []e
 // computeElasticSizes returns the changed target sizes from elastic.AllocateGPUs. The capacity to
 // divide is the free GPUs plus the GPUs that the given jobs already hold. A quota can raise a target.
 func (c *Controller) computeElasticSizes(s *scheduler.Snapshot, entries []elasticEntry) []scheduler.DesiredSize {
-	held := map[string]map[string]int{} // GPU counts by node ID and job ID
+	held := map[string]int{} // GPU counts by node ID
 	jobs := make([]elastic.Job, 0, len(entries))
 	nowMS := c.wallClockMS()
 	capacity := freeGPUsByNode(s.Nodes)
 	for _, en := range entries {
 		j := c.buildElasticJob(en, nowMS)
 		for _, part := range j.Held {
-			if held[part.Node] == nil {
-				held[part.Node] = map[string]int{}
-			}
-			held[part.Node][j.ID] += part.GPUs
+			held[part.Node] += part.GPUs
 		}
 		jobs = append(jobs, j)
 	}
 	for i := range capacity {
-		for _, gpus := range held[capacity[i].ID] { // unordered: a sum does not depend on the order
-			capacity[i].GPUs += gpus
-		}
+		capacity[i].GPUs += held[capacity[i].ID]
 	}
 	per := elastic.MaxGPUsPerNode(capacity)
 	for i := range jobs {
@@ -175,7 +170,7 @@ func (c *Controller) buildElasticJob(en elasticEntry, nowMS int64) elastic.Job {
 	job, spec := en.entry.job, en.entry.job.GetSpec()
 	role := spec.Roles[en.role]
 	perUnit := int(role.GetResources().GetGpus())
-	j := elastic.Job{ID: job.Id, Weight: 1, RemainingSteps: -1, Rescued: en.entry.rescued, SinceS: float64(nowMS-job.ReadyMs) / 1000,
+	j := elastic.Job{ID: job.Id, RemainingSteps: -1, Rescued: en.entry.rescued, SinceS: float64(nowMS-job.ReadyMs) / 1000,
 		Limits:   elastic.FixedBatchLimits(perUnit*int(role.CountMin), perUnit*int(role.Count)),
 		RestartS: float64(cmp.Or(spec.RestartMs, c.schedulerPolicy().RestartMS, scheduler.DefaultRestartMS)) / 1000}
 	for _, o := range en.entry.profile.Observations {

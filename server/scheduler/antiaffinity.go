@@ -1,6 +1,6 @@
 package scheduler
 
-// maxAntiAffinityCost is the cost, in ScoreWeights units, of a node that already runs every other
+// maxAntiAffinityCost is the cost, in score units, of a node that already runs every other
 // job of the group. The value roughly equals the cost of using an idle eight-device node for a
 // single device.
 const maxAntiAffinityCost = 8.0

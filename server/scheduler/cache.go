@@ -26,7 +26,7 @@ func (c *PassCache) newPass(s Snapshot, policy Policy) *schedulingPass {
 	if s.Packing == nil { // scoring by prices does not use the ratio
 		ratio = quantizeCPURatio(requestedCPUPerGPU(jobs))
 	}
-	r := c.loadCapacity(s.Nodes, policy.Weights, ratio)
+	r := c.loadCapacity(s.Nodes, ratio)
 	if r.pricing.prices != s.Packing {
 		r.setPrices(s.Packing)
 		clear(r.indexes)
@@ -35,18 +35,18 @@ func (c *PassCache) newPass(s Snapshot, policy Policy) *schedulingPass {
 }
 
 // loadCapacity returns the free capacity of nodes, reusing the cached model if possible.
-func (c *PassCache) loadCapacity(nodes []Node, weights ScoreWeights, ratio float64) *freeCapacity {
+func (c *PassCache) loadCapacity(nodes []Node, ratio float64) *freeCapacity {
 	r := c.free
 	if r == nil || !r.reload(nodes) {
 		nodes = sortNodesByID(nodes)
 		if r == nil || !r.reload(nodes) {
-			r = newFreeCapacity(nodes, weights, ratio, modeFree)
+			r = newFreeCapacity(nodes, ratio, modeFree)
 			c.free = r
 		}
 	}
 	r.undoLog, r.grants = r.undoLog[:0], r.grants[:0]
-	if r.weights != weights || r.cpuPerGPU != ratio {
-		r.weights, r.cpuPerGPU = weights, ratio
+	if r.cpuPerGPU != ratio {
+		r.cpuPerGPU = ratio
 		clear(r.indexes)
 	}
 	return r
@@ -125,7 +125,8 @@ type explainCache struct {
 // p.explained.mu.
 func (p *Plan) capacityView(v capacityMode) *freeCapacity {
 	if p.explained.byView[v] == nil {
-		p.explained.byView[v] = newFreeCapacity(p.nodes, ScoreWeights{}, 0, v)
+		p.explained.byView[v] = newFreeCapacity(p.nodes, 0, v)
+		p.explained.byView[v].ignoresWeights = true
 		if v == modeUnboundedOnly {
 			p.explained.byView[v].subtractUnboundedJobs(p.running)
 		}
@@ -137,7 +138,7 @@ func (p *Plan) capacityView(v capacityMode) *freeCapacity {
 // reservations and claims are not subtracted.
 func (p *Plan) capacityAfterPlan() *freeCapacity {
 	p.explained.once.Do(func() {
-		r := newFreeCapacity(p.nodes, p.policy.Weights, p.cpuPerGPU, modeFree)
+		r := newFreeCapacity(p.nodes, p.cpuPerGPU, modeFree)
 		byJob := p.placedJobsByID()
 		for i := range p.Placements {
 			r.applyPlacement(byJob[p.Placements[i].JobID], &p.Placements[i])

@@ -14,18 +14,17 @@ import (
 // capacity_load.go loads the free resources from the nodes. devices.go selects the devices for a
 // task.
 type freeCapacity struct {
-	specs     []Node // the snapshot's nodes, sorted by ID
-	nodes     []nodeCapacity
-	devices   []deviceCapacity // devices of all nodes, grouped by node
-	models    []string         // interned model names, sorted
-	kinds     []deviceKind     // device kinds, smallest memory first
-	versions  []nodeVersion    // by node: the loaded version; faster to scan than specs
-	mode      capacityMode
-	total     *fairshare.Demand // capacity of all nodes; nil until first use
-	weights   ScoreWeights
-	cpuPerGPU float64                              // millicores that GPU tasks request per device
-	scoreFunc func(node int, s *taskShape) float64 // lower is better; depends only on the node's own state
-	pricing   priceScorer
+	specs          []Node // the snapshot's nodes, sorted by ID
+	nodes          []nodeCapacity
+	devices        []deviceCapacity // devices of all nodes, grouped by node
+	models         []string         // interned model names, sorted
+	kinds          []deviceKind     // device kinds, smallest memory first
+	versions       []nodeVersion    // by node: the loaded version; faster to scan than specs
+	mode           capacityMode
+	total          *fairshare.Demand // capacity of all nodes; nil until first use
+	ignoresWeights bool              // the model only tests whether tasks fit
+	cpuPerGPU      float64           // millicores that GPU tasks request per device
+	pricing        priceScorer
 
 	hasNVLinkDomains bool // some node has nvlinkLabel
 	rentalTiers      rentalTiers

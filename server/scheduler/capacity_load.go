@@ -15,18 +15,19 @@ const maxDeviceKinds = 256
 const noKind = int16(-1)
 
 // newFreeCapacity builds a capacity model of nodes, which must be sorted by ID.
-func newFreeCapacity(nodes []Node, weights ScoreWeights, ratio float64, v capacityMode) *freeCapacity {
+func newFreeCapacity(nodes []Node, ratio float64, v capacityMode) *freeCapacity {
 	total := 0
 	for i := range nodes {
 		total += len(nodes[i].Devices)
 	}
 	r := &freeCapacity{specs: nodes, nodes: make([]nodeCapacity, len(nodes)), devices: make([]deviceCapacity, 0, total), mode: v,
-		weights: weights, cpuPerGPU: ratio, indexes: map[taskShape]*shapeIndex{}, requestedShapes: map[taskShape]bool{}, domainsByLabel: map[string]*topologyDomains{}, conditionByExpr: map[*NodeExpr]*evaluatedCondition{}, conditionByText: map[string]*evaluatedCondition{}}
+		ignoresWeights: v == modeRegistered, cpuPerGPU: ratio,
+		indexes: map[taskShape]*shapeIndex{}, requestedShapes: map[taskShape]bool{}, domainsByLabel: map[string]*topologyDomains{},
+		conditionByExpr: map[*NodeExpr]*evaluatedCondition{}, conditionByText: map[string]*evaluatedCondition{}}
 	r.versions = make([]nodeVersion, len(nodes))
 	for i := range nodes {
 		r.versions[i] = nodeVersion{id: nodes[i].ID, version: nodes[i].Version}
 	}
-	r.scoreFunc = r.scoreNode
 	r.internDeviceKinds()
 	r.devices = r.devices[:total]
 	sizes, at := r.deviceMemorySizes(), 0

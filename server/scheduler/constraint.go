@@ -280,7 +280,7 @@ func (p *gangPlacer) nodesRunningJob(want jobSelector) *[2]nodeSet {
 	return sets
 }
 
-// These constants define the cost, in ScoreWeights units, of fetching a job's artifacts to a node.
+// These constants define the cost, in score units, of fetching a job's artifacts to a node.
 const (
 	localityCostPerSecond = 0.05
 	maxLocalityCost       = 24.0          // less than the cost of an oversized device

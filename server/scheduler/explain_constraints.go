@@ -25,7 +25,7 @@ const maxLabelValuesShown = 5
 
 // checkFeasibleOnSorted is CheckFeasible for nodes that are sorted by ID.
 func checkFeasibleOnSorted(job *Job, nodes []Node) PendingReason {
-	return newFreeCapacity(nodes, ScoreWeights{}, 0, modeRegistered).checkFeasible(job)
+	return newFreeCapacity(nodes, 0, modeRegistered).checkFeasible(job)
 }
 
 // checkFeasible returns a reason if the job provably cannot run on fc's nodes. fc must be in
@@ -91,7 +91,7 @@ func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReas
 	if len(some) == 0 {
 		return nil, fc.explainNoEligibleNodes(job.Where)
 	}
-	sub := newFreeCapacity(some, ScoreWeights{}, 0, modeRegistered)
+	sub := newFreeCapacity(some, 0, modeRegistered)
 	reason := sub.checkResourcesFeasible(job)
 	if reason.Cause != CauseNone {
 		reason.Text += fmt.Sprintf(" (counting only the %s where %s)", humanize.Plural(int64(len(some)), "node"), excludingTerms(job.Where, fc.specs))

@@ -90,7 +90,8 @@ func (sp *schedulingPass) holdLeastBusyNodes(job *Job) (*backfillReservation, bo
 // Unbounded attempts and earlier holds of this pass remain allocated.
 func (sp *schedulingPass) drainedClusterPlacer() *gangPlacer {
 	if sp.drained == nil {
-		sp.drained = sp.newPlacerOn(newFreeCapacity(sp.current.free.specs, sp.policy.Weights, sp.cpuPerGPU, modeUnboundedOnly).subtractUnboundedJobs(sp.snapshot.Running))
+		free := newFreeCapacity(sp.current.free.specs, sp.cpuPerGPU, modeUnboundedOnly)
+		sp.drained = sp.newPlacerOn(free.subtractUnboundedJobs(sp.snapshot.Running))
 	}
 	return sp.drained
 }

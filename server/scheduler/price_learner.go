@@ -12,7 +12,7 @@ import (
 //
 // A PriceLearner tracks a bounded number of shapes and models, and is not safe for concurrent use.
 // Each new leader starts with an empty learner. Until the first job arrives there are no prices,
-// and the scheduler scores by ScoreWeights.
+// and the scheduler scores by fixed weights.
 type PriceLearner struct {
 	mix    packing.WorkloadMix
 	models []string // names by packing model index; append-only

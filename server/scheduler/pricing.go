@@ -4,7 +4,7 @@ import "llmos/server/scheduler/packing"
 
 // priceScorer holds the state for scoring by learned prices. With prices, a node's score is the
 // capacity that the cluster loses by the placement, in devices (see package packing). Without
-// prices, ScoreWeights apply.
+// prices, fixed weights apply.
 type priceScorer struct {
 	prices *packing.Prices
 	models []int   // model index in prices, by device kind; -1 if unknown
@@ -12,7 +12,7 @@ type priceScorer struct {
 	admits []bool  // scratch: whether the task fits, by device of the node
 }
 
-// setPrices sets the prices that fc uses for scoring. If p is nil, fc scores by ScoreWeights.
+// setPrices sets the prices that fc uses for scoring. If p is nil, fc scores by fixed weights.
 func (fc *freeCapacity) setPrices(p *packing.Prices) {
 	fc.pricing.prices, fc.pricing.models = p, fc.pricing.models[:0]
 	if p == nil {

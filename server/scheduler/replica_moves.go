@@ -98,7 +98,7 @@ func (sp *schedulingPass) planMoves(job *Job, staying []*RunningAttempt) bool {
 // nodes, and a condition that selects all other nodes. stuck is a leaving replica that fits on no
 // other node.
 func (sp *schedulingPass) selectLeavingReplicas(job *Job, movable, staying []*RunningAttempt, began map[string]int64) (leaving []*RunningAttempt, elsewhere *NodeExpr, stuck *RunningAttempt) {
-	free := newFreeCapacity(sp.current.free.specs, sp.policy.Weights, sp.cpuPerGPU, modeUnboundedOnly).subtractUnboundedJobs(sp.snapshot.Running)
+	free := newFreeCapacity(sp.current.free.specs, sp.cpuPerGPU, modeUnboundedOnly).subtractUnboundedJobs(sp.snapshot.Running)
 	for _, run := range staying {
 		free.adjustFreeForAttempt(run, -1)
 	}

@@ -25,12 +25,11 @@ type Policy struct {
 	ClaimMS         int64          // lifetime of a claim; default 120,000
 	MaxReservations int            // blocked jobs that get a reservation; default 1, 100 if conservative, none under OrderIndex with preemption; negative: none
 
-	HoldAfterMS    int64        // time pending before capacity is kept for a blocked job; default 30,000
-	StarvedAfterMS int64        // time pending before a wide job goes first among the jobs of its priority; default 4 hours; negative: never
-	MaxHolds       int          // blocked jobs that may hold nodes at once; default 1; negative: none
-	MaxGangs       int          // jobs placed per plan; default 256
-	MaxTasks       int          // tasks placed per plan, unless the first gang is larger; default 8,192
-	Weights        ScoreWeights // weights of the placement score; see defaultWeights
+	HoldAfterMS    int64 // time pending before capacity is kept for a blocked job; default 30,000
+	StarvedAfterMS int64 // time pending before a wide job goes first among the jobs of its priority; default 4 hours; negative: never
+	MaxHolds       int   // blocked jobs that may hold nodes at once; default 1; negative: none
+	MaxGangs       int   // jobs placed per plan; default 256
+	MaxTasks       int   // tasks placed per plan, unless the first gang is larger; default 8,192
 
 	thorough bool // disables shortcuts in the victim search; for tests
 }
@@ -105,9 +104,6 @@ func (p Policy) withDefaults() Policy {
 		default:
 			p.MaxReservations = maxReservationsEASY
 		}
-	}
-	if p.Weights == (ScoreWeights{}) {
-		p.Weights = defaultWeights()
 	}
 	return p
 }

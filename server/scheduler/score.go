@@ -1,43 +1,20 @@
 package scheduler
 
-// ScoreWeights holds the weights of the terms of the placement score. A task goes to the node with
-// the lowest weighted sum. The weights apply only if the snapshot has no prices.
-type ScoreWeights struct {
-	Scarce   float64 // per rank of the device's memory size among the cluster's sizes
-	Broken   float64 // per completely free device that a fractional share would split
-	Guard    float64 // per free device on the node, for a task without GPUs
-	Stranded float64 // per device that would become unusable for lack of CPU
-	Open     float64 // per device that remains free on the node after a GPU task
-	Left     float64 // for the fraction of the node's CPU and memory that remains free
-}
-
-// defaultWeights returns weights for these goals, most important first: save large devices, keep
-// whole devices unsplit, keep GPU nodes for GPU tasks, avoid stranded devices, fill nearly full
-// nodes, and fit CPU and memory tightly.
-func defaultWeights() ScoreWeights {
-	return ScoreWeights{Scarce: 64, Broken: 32, Guard: 8, Stranded: 4, Open: 1, Left: 0.25}
-}
-
-// scoreTerm is one term of the placement score. value is called only for a node on which the task
-// fits, and returns a non-negative amount in the unit documented in ScoreWeights.
-type scoreTerm struct {
-	name   string
-	weight func(*ScoreWeights) float64
-	value  func(r *freeCapacity, node int, s *taskShape) float64
-}
-
-// scoreTerms are always summed in this order, so that rounding is deterministic.
-var scoreTerms = []scoreTerm{
-	{"scarce", func(w *ScoreWeights) float64 { return w.Scarce }, oversizedDevicePenalty},
-	{"broken", func(w *ScoreWeights) float64 { return w.Broken }, splitDevicePenalty},
-	{"guard", func(w *ScoreWeights) float64 { return w.Guard }, gpuNodePenalty},
-	{"stranded", func(w *ScoreWeights) float64 { return w.Stranded }, strandedGPUPenalty},
-	{"open", func(w *ScoreWeights) float64 { return w.Open }, leftoverGPUPenalty},
-	{"left", func(w *ScoreWeights) float64 { return w.Left }, leftoverHostPenalty},
-}
+// The weights of the terms of the placement score, which apply only if the snapshot has no prices. A
+// task goes to the node with the lowest weighted sum. The goals, most important first, are to save
+// large devices, keep whole devices unsplit, keep GPU nodes for GPU tasks, avoid stranded devices,
+// fill nearly full nodes, and fit CPU and memory tightly.
+const (
+	oversizedDeviceWeight = 64   // per rank of the device's memory size among the cluster's sizes
+	splitDeviceWeight     = 32   // per completely free device that a fractional share would split
+	gpuNodeWeight         = 8    // per free device on the node, for a task without GPUs
+	strandedGPUWeight     = 4    // per device that would become unusable for lack of CPU
+	leftoverGPUWeight     = 1    // per device that remains free on the node after a GPU task
+	leftoverHostWeight    = 0.25 // for the fraction of the node's CPU and memory that remains free
+)
 
 // scoreNode returns the score for placing one task of shape s on a node where the task fits. Lower
-// is better.
+// is better. The score depends only on the node's own state.
 func (fc *freeCapacity) scoreNode(node int, s *taskShape) float64 {
 	if s.wholeNode {
 		return fc.scoreWholeNode(node)
@@ -45,12 +22,15 @@ func (fc *freeCapacity) scoreNode(node int, s *taskShape) float64 {
 	if fc.pricing.prices != nil {
 		return fc.scoreByPrices(node, s)
 	}
-	sum := 0.0
-	for i := range scoreTerms {
-		if w := scoreTerms[i].weight(&fc.weights); w != 0 {
-			sum += w * scoreTerms[i].value(fc, node, s)
-		}
+	if fc.ignoresWeights {
+		return 0
 	}
+	sum := oversizedDeviceWeight * oversizedDevicePenalty(fc, node, s)
+	sum += splitDeviceWeight * splitDevicePenalty(fc, node, s)
+	sum += gpuNodeWeight * gpuNodePenalty(fc, node, s)
+	sum += strandedGPUWeight * strandedGPUPenalty(fc, node, s)
+	sum += leftoverGPUWeight * leftoverGPUPenalty(fc, node, s)
+	sum += leftoverHostWeight * leftoverHostPenalty(fc, node, s)
 	return sum
 }
 

@@ -149,10 +149,10 @@ func (i *shapeIndex) dropStaleEntries(r *freeCapacity, h *scoreHeap) {
 
 // placementCost returns the node's score plus the penalty for splitting a task across islands.
 func (fc *freeCapacity) placementCost(node int, s *taskShape) float64 {
-	return fc.scoreFunc(node, s) + islandSplitWeight*islandSplitPenalty(fc, node, s)
+	return fc.scoreNode(node, s) + islandSplitWeight*islandSplitPenalty(fc, node, s)
 }
 
-// islandSplitWeight is the cost, in ScoreWeights units, of splitting one task across islands.
+// islandSplitWeight is the cost, in score units, of splitting one task across islands.
 const islandSplitWeight = 2
 
 // tasksThatFit returns how many tasks of the index's shape fit on a node. The index must be up to

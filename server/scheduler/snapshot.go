@@ -19,7 +19,7 @@ type Snapshot struct {
 	Queues       []Queue          // the queue tree, in any order; empty disables quotas and fair share
 	Past         []PastUsage      // decayed past usage by queue and user
 	Reservations []Reservation    // advance reservations and maintenance windows, in any order
-	Packing      *packing.Prices  // prices from a PriceLearner; if nil, ScoreWeights are used
+	Packing      *packing.Prices  // prices from a PriceLearner; if nil, fixed weights are used
 	Sizes        []DesiredSize    // target sizes of pending and running elastic jobs, in any order
 	Turnover     *ReplicaTurnover // nil unless requests are waiting for a pending replica
 	Kept         []KeptCapacity   // capacity that services keep during rollouts

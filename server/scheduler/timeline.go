@@ -190,7 +190,8 @@ func (p *passResources) newTrial(nodes []int32) *trialCapacity {
 	for i, node := range nodes {
 		spec[i] = r.specs[node]
 	}
-	t := &trialCapacity{free: newFreeCapacity(spec, r.weights, r.cpuPerGPU, modeFree), main: r, mainIndex: nodes, localIndex: make(map[int32]int32, len(nodes)), running: p.current.running}
+	t := &trialCapacity{free: newFreeCapacity(spec, r.cpuPerGPU, modeFree), main: r, mainIndex: nodes,
+		localIndex: make(map[int32]int32, len(nodes)), running: p.current.running}
 	t.free.setPrices(r.pricing.prices)
 	for i, node := range nodes {
 		t.localIndex[node] = int32(i)

@@ -10,7 +10,7 @@ func TestClusterWithoutNVLinkLabelComputesNoNVLinkDomains(t *testing.T) {
 	}
 	for _, job := range []Job{{}, {Within: "zone"}, {Prefer: "rack"}} {
 		job.Roles = []Role{{Count: 2, Task: TaskRequest{GPUs: 1}}}
-		free := newFreeCapacity(nodes, ScoreWeights{}, 0, modeFree)
+		free := newFreeCapacity(nodes, 0, modeFree)
 		if _, ok := newGangPlacer(free).placeGang(&job); !ok {
 			t.Fatalf("placeGang(%+v) failed, want a placement", job)
 		}

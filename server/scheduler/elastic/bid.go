@@ -121,9 +121,6 @@ func (b *jobBid) valueOptions(p Policy, total int) {
 		}
 		stepValue = min(stepValue, (1+b.price*float64(s.GPUs))/b.speedAt(s))
 	}
-	if j.Weight > 0 {
-		stepValue *= j.Weight
-	}
 	for i := range j.Curve.Sizes {
 		s := &j.Curve.Sizes[i]
 		if s.GPUs > limit {

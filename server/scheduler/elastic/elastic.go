@@ -22,7 +22,6 @@ type NodeGPUs struct {
 // Job is the state of one elastic job at the time of a decision.
 type Job struct {
 	ID             string
-	Weight         float64 // multiplies the job's bids, for priority and queue share; 0 means 1
 	Limits         JobLimits
 	Curve          *SpeedCurve // speed by size, from the job's reports; never nil
 	DoneSteps      float64     // completed steps, normalized to the initial batch size

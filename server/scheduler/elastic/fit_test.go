@@ -1,9 +1,7 @@
 package elastic
 
 import (
-	"encoding/json"
 	"math"
-	"reflect"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -73,20 +71,6 @@ func TestThroughputProfileAveragesRepeatedMeasurements(t *testing.T) {
 	}
 	if len(before.Observations) != 1 {
 		t.Errorf("Observe() modified an earlier profile, want it unchanged")
-	}
-}
-
-func TestThroughputProfileRoundTripsThroughJSON(t *testing.T) {
-	var p, q ThroughputProfile
-	for _, c := range measuredConfigurations {
-		p = p.Observe(Observation{Nodes: c[0], GPUs: c[1], Local: c[2], StepS: 1 / float64(c[1]), SyncS: -1})
-	}
-	text, err := json.Marshal(p)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := json.Unmarshal(text, &q); err != nil || !reflect.DeepEqual(p, q) {
-		t.Errorf("profile after a JSON round trip = %+v, %v, want %+v", q, err, p)
 	}
 }
 

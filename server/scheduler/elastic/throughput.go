@@ -13,12 +13,12 @@ const (
 // Observation is a job's measured step time in one configuration of nodes, GPUs and local batch
 // size.
 type Observation struct {
-	Nodes int     `json:"nodes"`
-	GPUs  int     `json:"gpus"`
-	Local int     `json:"local"` // samples per GPU and pass
-	StepS float64 `json:"step"`  // seconds for one forward and backward pass plus synchronization
-	SyncS float64 `json:"sync"`  // seconds of StepS spent synchronizing; negative if not measured
-	Count int     `json:"count"` // number of measurements averaged
+	Nodes int
+	GPUs  int
+	Local int     // samples per GPU and pass
+	StepS float64 // seconds for one forward and backward pass plus synchronization
+	SyncS float64 // seconds of StepS spent synchronizing; negative if not measured
+	Count int     // number of measurements averaged
 }
 
 // ThroughputModel predicts the time of a step (Pollux, OSDI'21, section 3.2):
@@ -29,13 +29,13 @@ type Observation struct {
 //	Tsync = AcrossBase + AcrossMore*(GPUs-2) on several nodes
 //	Tstep = (Tgrad^Gamma + Tsync^Gamma)^(1/Gamma)
 type ThroughputModel struct {
-	GradBase   float64 `json:"grad_base"`   // seconds
-	GradSample float64 `json:"grad_sample"` // seconds per sample
-	SyncBase   float64 `json:"sync_base"`   // seconds
-	SyncMore   float64 `json:"sync_more"`   // seconds per GPU beyond the second
-	AcrossBase float64 `json:"across_base"` // seconds
-	AcrossMore float64 `json:"across_more"` // seconds per GPU beyond the second
-	Gamma      float64 `json:"gamma"`
+	GradBase   float64 // seconds
+	GradSample float64 // seconds per sample
+	SyncBase   float64 // seconds
+	SyncMore   float64 // seconds per GPU beyond the second
+	AcrossBase float64 // seconds
+	AcrossMore float64 // seconds per GPU beyond the second
+	Gamma      float64
 }
 
 // computeTime returns Tgrad in seconds.
@@ -64,11 +64,10 @@ func (t *ThroughputModel) stepTime(grad, sync float64) float64 {
 	return hi * math.Exp(math.Log(1+math.Exp(t.Gamma*math.Log(lo/hi)))/t.Gamma)
 }
 
-// ThroughputProfile holds a job's observations and the fitted model. A profile is a plain value
-// that the caller can store.
+// ThroughputProfile holds a job's observations and the fitted model.
 type ThroughputProfile struct {
-	Observations []Observation   `json:"seen"`
-	Fit          ThroughputModel `json:"fit"`
+	Observations []Observation
+	Fit          ThroughputModel
 }
 
 // Observe returns a copy of the profile that includes o. Invalid observations are ignored. Repeated

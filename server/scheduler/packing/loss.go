@@ -80,15 +80,11 @@ func (p *Prices) NodePotential(n *Node) int64 { return p.potentialAfter(n, n.CPU
 // fit on n. For a fractional task, at is the index of the device in n.Free; otherwise at is
 // ignored. A task with shares of several devices is scored by one share.
 func (p *Prices) PlacementLoss(s *TaskShape, n *Node, at int) int64 {
-	return p.lossFromPotential(s, n, at, p.NodePotential(n))
-}
-
-func (p *Prices) lossFromPotential(s *TaskShape, n *Node, at int, before int64) int64 {
 	take := s.Share
 	if !s.isFractional() {
 		at, take = -1, s.GPUs
 	}
-	loss := p.potentialAfter(n, n.CPU-s.CPU, at, take) - before
+	loss := p.potentialAfter(n, n.CPU-s.CPU, at, take) - p.NodePotential(n)
 	if s.GPUs > 0 && n.Model >= 0 && n.Model < len(p.prices) {
 		loss += p.prices[n.Model] * s.TotalShare() / WholeDeviceShare
 	}

@@ -94,7 +94,7 @@ func TestPackingCostIsFiniteAndDeterministic(t *testing.T) {
 			}
 		}
 		if !prices.Converged {
-			t.Fatalf("ComputePrices() did not converge after %d pivots, want convergence", prices.Pivots)
+			t.Fatal("ComputePrices() did not converge, want convergence")
 		}
 	})
 }

@@ -20,7 +20,6 @@ type simplexSolver struct {
 	rows     int
 	inverse  [][]float64 // inverse of the basis matrix
 	basic    []float64   // value of the basic variable, by row
-	basis    []int       // basic column, by row; a negative value b is the slack of row -b-1
 	dual     []float64   // dual value, by row
 	value    float64
 	pool     []lpColumn
@@ -37,12 +36,11 @@ const (
 func newSimplexSolver(supply []float64) *simplexSolver {
 	n := len(supply)
 	x := &simplexSolver{rows: n, inverse: make([][]float64, n), basic: append([]float64(nil), supply...),
-		basis: make([]int, n), dual: make([]float64, n), entering: make([]float64, n)}
+		dual: make([]float64, n), entering: make([]float64, n)}
 	cells := make([]float64, n*n)
 	for i := range n {
 		x.inverse[i] = cells[i*n : (i+1)*n]
 		x.inverse[i][i] = 1
-		x.basis[i] = -i - 1
 	}
 	return x
 }
@@ -102,10 +100,6 @@ func (s *simplexSolver) pivotOn(at int) bool {
 		s.dual[k] += gain * p
 	}
 	s.value += gain * s.basic[leave]
-	s.basis[leave] = at
-	if at < 0 {
-		s.basis[leave] = at + 1
-	}
 	s.pivots++
 	return true
 }

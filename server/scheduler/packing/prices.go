@@ -15,8 +15,6 @@ type Prices struct {
 	// Converged reports whether the linear program reached its optimum. If not, free shares have no
 	// residual value and only the other terms affect the loss.
 	Converged bool
-	// Pivots is the number of simplex pivots that the linear program took.
-	Pivots int
 
 	colocationValues  [][][]int64 // result of computeColocationValues
 	residualValues    [][]int64   // by model and free thousandths, in billionths of a device
@@ -54,7 +52,6 @@ func ComputePrices(mix *WorkloadMix, fleet Fleet) *Prices {
 	}
 	lp := newLinearProgram(classes, fleet)
 	p.Converged = lp.solve()
-	p.Pivots = lp.solver.pivots
 	if p.Converged {
 		p.residualValues = lp.residualValues()
 		addContiguousShareBonus(p.residualValues, mix.Turnover())

@@ -13,7 +13,6 @@ type RuntimeDistribution struct {
 	total   float64
 	ageMS   float64 // time that the job has already run
 	Jobs    int     // number of finished jobs in the narrowest group with history
-	Source  string  // description of that group
 }
 
 // tailPoints is the number of points that approximate the Pareto tail.
@@ -34,12 +33,12 @@ func (h *RuntimeHistory) DistributionGivenAge(k JobKey, ageMS int64) RuntimeDist
 	for i, key := range k.fallbackKeys() {
 		if group, ok := h.groups.Peek(key); ok {
 			chain[i] = group
-			if d.Source == "" {
-				d.Jobs, d.Source = chain[i].n, levelNames[i]
+			if d.Jobs == 0 {
+				d.Jobs = group.n
 			}
 		}
 	}
-	if d.Source == "" {
+	if d.Jobs == 0 {
 		return d
 	}
 	capacity := 0

@@ -48,9 +48,6 @@ func (k JobKey) fallbackKeys() [numLevels]groupKey {
 	return [numLevels]groupKey{{0, k}, {1, JobKey{User: k.User, GPUs: k.GPUs}}, {2, JobKey{GPUs: k.GPUs}}, {3, JobKey{}}}
 }
 
-// levelNames holds the Prediction.Source text of each level.
-var levelNames = [numLevels]string{"runs of this job", "the user's jobs of this size", "jobs of this size", "all jobs"}
-
 // RuntimeHistory stores the run times of finished jobs. The zero value is ready to use. A
 // RuntimeHistory is not safe for concurrent use.
 type RuntimeHistory struct {
@@ -97,8 +94,7 @@ func (g *runtimeGroup) add(v int64) {
 // Prediction is a job's predicted total run time in milliseconds. The zero value means unknown.
 type Prediction struct {
 	Q50, Q90 int64
-	Jobs     int    // number of finished jobs in the source group
-	Source   string // basis of the prediction for `llmos why`, such as "runs of this job"
+	Jobs     int // number of finished jobs in the narrowest group with history
 }
 
 // PredictRuntime predicts the total run time of a job with key k that has run for ageMS (0 for a
@@ -119,7 +115,7 @@ func (h *RuntimeHistory) PredictRuntime(k JobKey, ageMS, limitMS int64) Predicti
 		if limitMS == 0 {
 			return Prediction{}
 		}
-		return Prediction{Q50: bound(float64(limitMS)), Q90: bound(float64(limitMS)), Source: "the job's time limit"}
+		return Prediction{Q50: bound(float64(limitMS)), Q90: bound(float64(limitMS))}
 	}
-	return Prediction{Q50: bound(d.Quantile(0.5)), Q90: bound(d.Quantile(0.9)), Jobs: d.Jobs, Source: d.Source}
+	return Prediction{Q50: bound(d.Quantile(0.5)), Q90: bound(d.Quantile(0.9)), Jobs: d.Jobs}
 }

@@ -41,18 +41,19 @@ func TestRuntimePredictionFallsBackToBroaderJobGroups(t *testing.T) {
 	for _, c := range []struct {
 		user, name string
 		gpus       int
-		from       string
+		jobs       int
 		q50        int64
 	}{
-		{"ann", "train-99", 8, "runs of this job", 60 * minute},
-		{"ann", "eval-99", 8, "runs of this job", 2 * minute},
-		{"ann", "new", 8, "the user's jobs of this size", 2 * minute},
-		{"eve", "new", 1, "jobs of this size", 10 * minute},
-		{"eve", "new", 64, "all jobs", 2 * minute},
+		{"ann", "train-99", 8, 20, 60 * minute},
+		{"ann", "eval-99", 8, 40, 2 * minute},
+		{"ann", "new", 8, 60, 2 * minute},
+		{"eve", "new", 1, 20, 10 * minute},
+		{"eve", "new", 64, 80, 2 * minute},
 	} {
 		got := h.PredictRuntime(predict.NewJobKey(c.user, c.name, c.gpus), 0, 0)
-		if got.Source != c.from || got.Q50 != c.q50 {
-			t.Errorf("PredictRuntime() for %s/%s on %d GPUs = %+v, want the median %d from %q", c.user, c.name, c.gpus, got, c.q50, c.from)
+		if got.Jobs != c.jobs || got.Q50 != c.q50 {
+			t.Errorf("PredictRuntime() for %s/%s on %d GPUs = %+v, want the median %d of %d jobs",
+				c.user, c.name, c.gpus, got, c.q50, c.jobs)
 		}
 	}
 }
@@ -154,7 +155,7 @@ func TestRuntimeHistoryEvictsUnusedJobGroups(t *testing.T) {
 	if p := h.PredictRuntime(keep, 0, 0); p.Q50 != 77*minute {
 		t.Errorf("PredictRuntime() for a frequently used key = %+v, want its median of 77 minutes", p)
 	}
-	if p := h.PredictRuntime(predict.NewJobKey("user1", "job", 1), 0, 0); p.Source == "runs of this job" {
+	if p := h.PredictRuntime(predict.NewJobKey("user1", "job", 1), 0, 0); p.Jobs <= 1 {
 		t.Errorf("PredictRuntime() for the oldest key = %+v, want its own history evicted", p)
 	}
 }
