@@ -190,7 +190,7 @@ func (s *notifyService) TestDestination(ctx context.Context, req *pb.TestDestina
 	defer sender.Close()
 	message := notifier.NewTestMessage(st, d.Name, time.Now())
 	if err := sender.Send(ctx, st.NotifySettings(), d, message); err != nil {
-		s.storePause(ctx, st, d, err)
+		s.storePause(ctx, d, err)
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the test of destination %s failed: %w", d.Name, err).
 			Hint("check the receiver, and that the servers can connect to the receiver")
 	}
@@ -198,7 +198,7 @@ func (s *notifyService) TestDestination(ctx context.Context, req *pb.TestDestina
 }
 
 // storePause stores the pause that a receiver has requested in response to a test message, if any.
-func (s *notifyService) storePause(ctx context.Context, st *state.State, d *pb.Destination, sendErr error) {
+func (s *notifyService) storePause(ctx context.Context, d *pb.Destination, sendErr error) {
 	record := &pb.RecordDeliveries{User: d.User, Destination: d.Name}
 	notifier.RecordError(record, sendErr)
 	if record.PauseMs > 0 {

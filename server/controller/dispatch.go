@@ -321,7 +321,7 @@ func (c *Controller) sendChangedAssignments(s *session) int {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
 			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) ||
-			k.early.isUnsent() || c.hasNewMergePhase(k, t) || c.checkPeerHosts(s, k, t) {
+			k.early.isUnsent() || c.hasNewMergePhase(k, t) || c.checkPeerHosts(k, t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}

@@ -93,11 +93,11 @@ func (c *Controller) explainBlocked(j *pb.Job) *pb.Explanation {
 	x := &pb.Explanation{Remedy: "the job is scheduled after its dependencies are satisfied"}
 	var names []string
 	for _, id := range j.BlockedBy {
-		on, latest := c.st.Job(id), int64(0)
+		on := c.st.Job(id)
 		text := id
 		if on != nil {
 			text += ", which is " + state.EnumText(on.State)
-			if end := c.ExpectedEnd(id); end > latest {
+			if end := c.ExpectedEnd(id); end > 0 {
 				text += " until about " + time.UnixMilli(end).UTC().Format("15:04 UTC")
 			}
 		}

@@ -167,7 +167,7 @@ func (c *Controller) markTasksForPeerCheck(j *pb.Job) {
 
 // checkPeerHosts reports whether the hosts of a task's peers differ from the list last sent. It
 // compares the lists only once after each call of markPeerHostsStale.
-func (c *Controller) checkPeerHosts(s *session, k *agentTask, t *pb.Task) (changed bool) {
+func (c *Controller) checkPeerHosts(k *agentTask, t *pb.Task) (changed bool) {
 	if !k.needsPeerCheck {
 		return false
 	}

@@ -178,7 +178,7 @@ func (d *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, n
 		if d.stallReported = true; culprit == nil {
 			culprit = lead
 		}
-		d.queueEvent(st, culprit, "task.stalled", d.stallReason)
+		d.queueEvent(culprit, "task.stalled", d.stallReason)
 	}
 }
 
@@ -288,7 +288,7 @@ func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 	return ""
 }
 
-func (d *Detector) queueEvent(st *state.State, task *pb.Task, kind, message string) {
+func (d *Detector) queueEvent(task *pb.Task, kind, message string) {
 	if d.eventCount++; d.eventCount <= maxEventsPerAttempt {
 		d.queueRemark(task, kind, message)
 	}

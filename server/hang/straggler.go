@@ -77,7 +77,7 @@ func (d *Detector) evaluateStragglerWindow(st *state.State, lead *pb.Task, now t
 		}
 		if culprit != nil {
 			if s.suspect, s.slowWindows = culprit, s.slowWindows+1; s.slowWindows == minSlowWindows {
-				d.queueEvent(st, culprit, "task.slow", reason)
+				d.queueEvent(culprit, "task.slow", reason)
 			}
 			if s.slowWindows >= minSlowWindows {
 				s.reason = reason

@@ -129,7 +129,7 @@ func (m *Manager) advance(ctx context.Context, st *state.State, p *pb.Pool, newH
 		m.start(h.Name, func() { m.deleteHost(ctx, h.Name) })
 	}
 	free := max(maxCommandsPerPool-running[pb.PoolHostState_POOL_HOST_STATE_STARTING], 0)
-	m.createHosts(ctx, st, p.Spec, newHosts[:min(len(newHosts), free)])
+	m.createHosts(ctx, p.Spec, newHosts[:min(len(newHosts), free)])
 	return changes
 }
 
@@ -143,7 +143,7 @@ func (m *Manager) start(host string, work func()) {
 
 // createHosts records one host for each element of work, and starts the create command for each record
 // that is known to be committed.
-func (m *Manager) createHosts(ctx context.Context, st *state.State, spec *pb.PoolSpec, work []*pb.PoolHostTrial) {
+func (m *Manager) createHosts(ctx context.Context, spec *pb.PoolSpec, work []*pb.PoolHostTrial) {
 	var changes []*pb.ChangePool
 	var tokens []string
 	for _, trial := range work {

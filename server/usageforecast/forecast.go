@@ -59,16 +59,15 @@ type JobSeries struct{ series [numResources]Series }
 // SeriesFor returns the series of r, which must be one of the Resource constants.
 func (j *JobSeries) SeriesFor(r Resource) *Series { return &j.series[r] }
 
-// Prediction is a predicted value with an interval. Lo and Hi are the 1% and 99% quantiles, and
-// Sigma is the standard deviation. No field is negative.
+// Prediction is a predicted value with an interval. Lo and Hi are the 1% and 99% quantiles.
+// No field is negative.
 type Prediction struct {
 	Mean, Lo, Hi float64
-	Sigma        float64
 }
 
 // quantile99 is the 99% quantile of the standard normal distribution.
 const quantile99 = 2.326
 
 func newPrediction(mean, sigma float64) Prediction {
-	return Prediction{Mean: max(mean, 0), Lo: max(mean-quantile99*sigma, 0), Hi: max(mean+quantile99*sigma, 0), Sigma: sigma}
+	return Prediction{Mean: max(mean, 0), Lo: max(mean-quantile99*sigma, 0), Hi: max(mean+quantile99*sigma, 0)}
 }

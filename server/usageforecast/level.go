@@ -112,7 +112,6 @@ func (s *Series) predictStaircase(t float64) Prediction {
 	due := math.Floor(since / s.stair.period)
 	early, late := math.Floor(since/s.stair.period+stairTimingTolerance), max(math.Floor(since/s.stair.period-stairTimingTolerance), 0)
 	i.Mean += s.stair.meanHeight * due
-	i.Sigma = max(i.Sigma, math.Abs(s.stair.meanHeight)/2)
 	if s.stair.meanHeight < 0 {
 		early, late = late, early
 	}

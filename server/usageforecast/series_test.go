@@ -189,7 +189,7 @@ func TestPredictionBoundsAreFiniteAndOrdered(t *testing.T) {
 				rapid.Just(math.Inf(1)), rapid.Just(-1.0), rapid.Float64Range(1e3, 1.1e3)).Draw(t, "value"))
 		}
 		got := s.Predict(rapid.Float64Range(0, 1e7).Draw(t, "at"))
-		for _, v := range []float64{got.Mean, got.Lo, got.Hi, got.Sigma} {
+		for _, v := range []float64{got.Mean, got.Lo, got.Hi} {
 			if math.IsNaN(v) || math.IsInf(v, 0) || v < 0 {
 				t.Fatalf("Predict() = %+v, want finite, non-negative values", got)
 			}
@@ -223,8 +223,8 @@ func TestLongSeriesStaysNumericallyStable(t *testing.T) {
 	s := usageforecast.Series{}
 	end := observeSamples(&s, 200_000, func(x float64) float64 { return 50 + 0.5*x/hour + draw() })
 	want := 50 + 0.5*(end+hour)/hour
-	if got := s.Predict(end + hour); math.Abs(got.Mean-want) > 2 || got.Sigma > 6 {
-		t.Errorf("Predict() after 200,000 samples = %+v, want a mean near %g and sigma at most 6", got, want)
+	if got := s.Predict(end + hour); math.Abs(got.Mean-want) > 2 || got.Hi-got.Mean > 14 {
+		t.Errorf("Predict() after 200,000 samples = %+v, want a mean near %g and an upper bound at most 14 above it", got, want)
 	}
 }
 
