@@ -333,8 +333,8 @@ func startGossip(cfg Config, h *dataDir, port *transport.Port, addr string) (*go
 		return nil, nil
 	}
 	return gossip.Start(gossip.Config{ID: h.id.MemberID, Keys: [][]byte{h.gossipKey}, ClusterID: h.fence.Current().QualifyName(h.id.ClusterID), Port: port,
-		Meta:      gossip.Meta{Role: pb.MemberRole_MEMBER_ROLE_AGENT, Name: cfg.Name, Addr: addr},
-		Advertise: addr, Creds: h.creds, Log: cfg.Log, Profile: cfg.gossipProfile()})
+		Meta:  gossip.Meta{Role: pb.MemberRole_MEMBER_ROLE_AGENT, Name: cfg.Name, Addr: addr},
+		Creds: h.creds, Log: cfg.Log, Profile: cfg.gossipProfile()})
 }
 
 // gossipMemberLister returns a function that lists the gossip members. The list is empty if g is

@@ -55,8 +55,7 @@ func (c *components) watchDeviceInventory(ctx context.Context) {
 }
 
 // maintainGossip joins gossip through the known servers, rejoins whenever the agent has no peers,
-// and leaves when ctx is canceled. It discards gossip events, because the agent reads the member
-// list on demand.
+// and leaves when ctx is canceled.
 func (c *components) maintainGossip(ctx context.Context) {
 	again := time.NewTimer(0)
 	defer again.Stop()
@@ -65,10 +64,6 @@ func (c *components) maintainGossip(ctx context.Context) {
 		case <-ctx.Done():
 			_ = c.gossip.Leave(gossipLeaveTimeout)
 			return
-		case _, open := <-c.gossip.Events():
-			if !open {
-				return
-			}
 		case <-again.C:
 			// Agents that returned at the same time may have found only each other.
 			if len(c.gossip.Members()) < 2 || c.sessions.isConnected() && len(gossipServerAddrs(c.gossip.Members)()) == 0 {

@@ -52,12 +52,11 @@ func (p *peerProbe) health() autopilot.ServerHealth {
 		DiskFreeBytes: p.status.GetDiskFreeBytes()}
 }
 
-// run processes gossip events until ctx is done. On the leader, run also probes the other servers,
+// run follows the servers in gossip until ctx is done. On the leader, run also probes the other servers,
 // maintains the Raft configuration, raises the state version and checks the disk space.
 func (m *membership) run(ctx context.Context) {
 	tick := time.NewTicker(m.server.cfg.Timing.HealthInterval)
 	defer tick.Stop()
-	events := m.gossip.Events()
 	for {
 		m.refreshRaftAddrs()
 		m.syncKeysAndRevocations(ctx)
@@ -70,12 +69,8 @@ func (m *membership) run(ctx context.Context) {
 			m.clearHealth()
 		}
 		select {
-		case ev, ok := <-events:
-			if !ok {
-				events = nil
-				continue
-			}
-			m.handleGossipEvent(ev)
+		case <-m.gossip.ServersChanged():
+			m.refreshGossipAddrs()
 		case <-tick.C:
 		case <-ctx.Done():
 			return
@@ -132,29 +127,22 @@ func (m *membership) seedAddrs() []string {
 	return out
 }
 
-// handleGossipEvent updates one server's name and address from a gossip event. After dropped events
-// (gossip.Resync), it reloads all servers.
-func (m *membership) handleGossipEvent(ev gossip.Event) {
-	all := []gossip.Member{ev.Member}
-	if ev.Kind == gossip.Resync {
-		all = m.gossip.Members()
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if ev.Kind == gossip.Resync {
-		clear(m.gossipAddrs)
-	}
-	for _, g := range all {
-		_, known := m.gossipAddrs[g.ID]
+// refreshGossipAddrs reloads the names and addresses of the servers from gossip.
+func (m *membership) refreshGossipAddrs() {
+	live := map[string]string{}
+	for _, g := range m.gossip.Members() {
 		if g.Meta.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
 			m.logRosterError(m.server.dir.roster.SetName(g.ID, g.Meta.Name))
+			live[g.ID] = g.Meta.Addr
 		}
-		switch {
-		case g.Meta.Role != pb.MemberRole_MEMBER_ROLE_SERVER || g.ID == m.server.ServerID():
-		case ev.Kind == gossip.Left || ev.Kind == gossip.Failed:
-			delete(m.gossipAddrs, g.ID)
-		case known || len(m.gossipAddrs) < maxTrackedServers:
-			m.gossipAddrs[g.ID] = g.Meta.Addr
+	}
+	delete(live, m.server.ServerID())
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.gossipAddrs, func(id, _ string) bool { return live[id] == "" })
+	for id, addr := range live {
+		if _, known := m.gossipAddrs[id]; known || len(m.gossipAddrs) < maxTrackedServers {
+			m.gossipAddrs[id] = addr
 		}
 	}
 }

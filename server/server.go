@@ -189,7 +189,7 @@ func (s *Server) openGossip(context.Context) (err error) {
 	}
 	s.members.logRosterError(s.dir.roster.SetName(s.ServerID(), s.cfg.displayName()))
 	s.members.gossip, err = gossip.Start(gossip.Config{
-		ID: s.ServerID(), ClusterID: s.dir.generation.QualifyName(s.ClusterID()), Keys: s.dir.keys.GossipKeys(), Port: s.port, Advertise: s.addr,
+		ID: s.ServerID(), ClusterID: s.dir.generation.QualifyName(s.ClusterID()), Keys: s.dir.keys.GossipKeys(), Port: s.port,
 		Meta:  gossip.Meta{Role: pb.MemberRole_MEMBER_ROLE_SERVER, Name: s.cfg.displayName(), Addr: s.addr},
 		Creds: s.dir.creds, Log: s.log.With("part", "gossip"), Profile: profile,
 	})

@@ -1,10 +1,11 @@
 package gossip
 
 import (
-	"encoding/json"
 	"fmt"
 
 	"github.com/hashicorp/memberlist"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 // memberlistDelegate implements memberlist's callback interfaces for Gossip. memberlist holds its
@@ -12,23 +13,14 @@ import (
 type memberlistDelegate Gossip
 
 var (
-	_ memberlist.Delegate         = (*memberlistDelegate)(nil)
-	_ memberlist.EventDelegate    = (*memberlistDelegate)(nil)
-	_ memberlist.MergeDelegate    = (*memberlistDelegate)(nil)
-	_ memberlist.AliveDelegate    = (*memberlistDelegate)(nil)
-	_ memberlist.ConflictDelegate = (*memberlistDelegate)(nil)
+	_ memberlist.Delegate      = (*memberlistDelegate)(nil)
+	_ memberlist.EventDelegate = (*memberlistDelegate)(nil)
+	_ memberlist.MergeDelegate = (*memberlistDelegate)(nil)
+	_ memberlist.AliveDelegate = (*memberlistDelegate)(nil)
 )
 
 // NodeMeta returns this member's encoded metadata.
-func (d *memberlistDelegate) NodeMeta(limit int) []byte {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	b, err := json.Marshal(d.meta)
-	if err != nil || len(b) > limit {
-		return nil // unreachable: encodeMeta has validated the metadata
-	}
-	return b
-}
+func (d *memberlistDelegate) NodeMeta(int) []byte { return d.meta }
 
 // NotifyMsg does nothing, because llmos sends no user messages.
 func (d *memberlistDelegate) NotifyMsg([]byte) {}
@@ -42,40 +34,31 @@ func (d *memberlistDelegate) LocalState(bool) []byte { return nil }
 // MergeRemoteState does nothing, because llmos exchanges no user state.
 func (d *memberlistDelegate) MergeRemoteState([]byte, bool) {}
 
-// NotifyJoin queues a Joined event.
-func (d *memberlistDelegate) NotifyJoin(n *memberlist.Node) { d.recordEvent(Joined, n) }
+// NotifyJoin adds a member to the table.
+func (d *memberlistDelegate) NotifyJoin(n *memberlist.Node) { d.recordMember(n, true) }
 
-// NotifyLeave queues a Left event if the member announced its departure, and a Failed event
-// otherwise.
-func (d *memberlistDelegate) NotifyLeave(n *memberlist.Node) {
-	if m, err := decodeMeta(n.Meta); err == nil && m.Leaving {
-		d.recordEvent(Left, n)
-		return
-	}
-	d.recordEvent(Failed, n)
-}
+// NotifyLeave removes a member that has left or failed from the table.
+func (d *memberlistDelegate) NotifyLeave(n *memberlist.Node) { d.recordMember(n, false) }
 
-// NotifyUpdate queues an Updated event, unless the update announces that the member is leaving.
-func (d *memberlistDelegate) NotifyUpdate(n *memberlist.Node) {
-	if m, err := decodeMeta(n.Meta); err == nil && m.Leaving {
-		return
-	}
-	d.recordEvent(Updated, n)
-}
+// NotifyUpdate replaces a member's metadata in the table.
+func (d *memberlistDelegate) NotifyUpdate(n *memberlist.Node) { d.recordMember(n, true) }
 
-// recordEvent updates the member table and queues an event for members other than this process.
+// recordMember updates the member table, and signals the change if the member is a server.
 // Reading n is safe here because memberlist holds its node lock during the callback.
-func (d *memberlistDelegate) recordEvent(kind EventKind, n *memberlist.Node) {
+func (d *memberlistDelegate) recordMember(n *memberlist.Node, isAlive bool) {
 	member := memberFromNode(n)
 	d.mu.Lock()
-	if kind == Left || kind == Failed {
-		delete(d.members, n.Name)
-	} else {
+	defer d.mu.Unlock()
+	if isAlive {
 		d.members[n.Name] = member
+	} else {
+		delete(d.members, n.Name)
 	}
-	d.mu.Unlock()
-	if n.Name != d.id {
-		d.events.push(Event{Kind: kind, Member: member})
+	if member.Meta.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
+		select {
+		case d.serversChanged <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -100,7 +83,3 @@ func (d *memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 	}
 	return nil
 }
-
-// NotifyConflict does nothing. When two addresses claim one ID, memberlist logs the conflict and
-// keeps the first address.
-func (d *memberlistDelegate) NotifyConflict(_, _ *memberlist.Node) {}

@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/memberlist"
@@ -17,7 +18,7 @@ func newMemberlistNode(t *testing.T, id string, m wireMeta) *memberlist.Node {
 }
 
 func TestGossipAdmitsOnlyMembersOfOwnCluster(t *testing.T) {
-	d := &memberlistDelegate{members: map[string]Member{}, id: "n-1", cluster: "c-1"}
+	d := &memberlistDelegate{members: map[string]Member{}, cluster: "c-1"}
 	mine, other := newMemberlistNode(t, "n-2", wireMeta{Cluster: "c-1"}), newMemberlistNode(t, "n-3", wireMeta{Cluster: "c-2"})
 	garbage := &memberlist.Node{Name: "n-4", Meta: []byte("{")}
 	if err := d.NotifyMerge([]*memberlist.Node{mine, mine}); err != nil {
@@ -33,20 +34,14 @@ func TestGossipAdmitsOnlyMembersOfOwnCluster(t *testing.T) {
 	}
 }
 
-func TestGossipDistinguishesGracefulLeaveFromFailure(t *testing.T) {
-	e := newEventQueue()
-	defer e.close()
-	d := &memberlistDelegate{members: map[string]Member{}, id: "n-1", cluster: "c-1", events: e}
-	leaving := newMemberlistNode(t, "n-2", wireMeta{Cluster: "c-1", Leaving: true})
-	d.NotifyJoin(newMemberlistNode(t, "n-1", wireMeta{Cluster: "c-1"})) // The local member causes no event.
-	d.NotifyJoin(newMemberlistNode(t, "n-2", wireMeta{Cluster: "c-1"}))
-	d.NotifyUpdate(leaving) // Setting only the Leaving flag causes no event.
-	d.NotifyLeave(leaving)
-	d.NotifyLeave(newMemberlistNode(t, "n-3", wireMeta{Cluster: "c-1"}))
-	for _, want := range []Event{{Joined, Member{ID: "n-2"}}, {Left, Member{ID: "n-2"}}, {Failed, Member{ID: "n-3"}}} {
-		got := <-e.out
-		if got.Kind != want.Kind || got.Member.ID != want.Member.ID {
-			t.Errorf("next event = %s %s, want %s %s", got.Member.ID, got.Kind, want.Member.ID, want.Kind)
-		}
+func TestMemberMetadataEncodingEnforcesSizeLimit(t *testing.T) {
+	m := wireMeta{Cluster: "c-1", Role: 2, Name: strings.Repeat("x", 440), Addr: "10.0.0.1:7301"}
+	b, err := encodeMeta(m)
+	if err != nil || len(b) > MaxMetaBytes {
+		t.Fatalf("encodeMeta() returned %d bytes and error %v, want at most %d bytes", len(b), err, MaxMetaBytes)
+	}
+	m.Name = strings.Repeat("x", 480)
+	if _, err := encodeMeta(m); err == nil {
+		t.Fatal("encodeMeta() with a 480-byte name succeeded, want an error")
 	}
 }

@@ -1,14 +1,12 @@
 package gossip
 
-import (
-	"fmt"
-	"time"
-)
+import "time"
 
 // ListsSelfAsAlive reports whether memberlist considers the local member alive.
 func (g *Gossip) ListsSelfAsAlive() bool {
+	self := g.list.LocalNode().Name
 	for _, n := range g.list.Members() {
-		if n.Name == g.id {
+		if n.Name == self {
 			return true
 		}
 	}
@@ -16,10 +14,9 @@ func (g *Gossip) ListsSelfAsAlive() bool {
 }
 
 // UpdateMeta changes this member's metadata and waits up to timeout for the change to be broadcast.
-func (g *Gossip) UpdateMeta(meta Meta, timeout time.Duration) error {
-	next := wireMeta{Cluster: g.cluster, Role: meta.Role, Name: meta.Name, Addr: meta.Addr}
-	if _, err := encodeMeta(next); err != nil {
-		return fmt.Errorf("cannot update the gossip metadata: %w", err)
+func (g *Gossip) UpdateMeta(meta Meta, timeout time.Duration) (err error) {
+	if g.meta, err = encodeMeta(wireMeta{Cluster: g.cluster, Role: meta.Role, Name: meta.Name, Addr: meta.Addr}); err != nil {
+		return err
 	}
-	return g.broadcastMeta(next, timeout)
+	return g.list.UpdateNode(timeout)
 }

@@ -16,7 +16,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"slices"
 	"sync"
 	"time"
@@ -45,7 +44,7 @@ const (
 type Meta struct {
 	Role pb.MemberRole
 	Name string
-	Addr string // host:port on which the member serves
+	Addr string // host:port on which the member serves and gossips
 }
 
 // wireMeta is the JSON encoding of Meta, with short keys. It includes the cluster ID so that a
@@ -55,14 +54,12 @@ type wireMeta struct {
 	Role    pb.MemberRole `json:"r"`
 	Name    string        `json:"n,omitempty"`
 	Addr    string        `json:"a,omitempty"`
-	Leaving bool          `json:"l,omitempty"` // true if the member is leaving on purpose
 }
 
 // Member is a cluster member that gossip considers alive.
 type Member struct {
-	ID     string
-	Meta   Meta
-	Gossip string // IP:port of the member's gossip socket
+	ID   string
+	Meta Meta
 }
 
 // TimingProfile selects the trade-off between failure detection time and network traffic.
@@ -74,7 +71,7 @@ const (
 	Fast                      // five probes per second; for single-host tests and demos
 )
 
-// Config configures Start. All fields except Advertise and Profile are required.
+// Config configures Start. All fields except Profile are required.
 type Config struct {
 	ID   string // member ID, unique in the cluster
 	Meta Meta
@@ -83,7 +80,6 @@ type Config struct {
 	Keys      [][]byte
 	ClusterID string
 	Port      *transport.Port
-	Advertise string // host or host:port to advertise; empty means the address of Port
 	Creds     *transport.Credentials
 	Log       *slog.Logger
 	Profile   TimingProfile
@@ -91,18 +87,17 @@ type Config struct {
 
 // Gossip is this process's membership in the gossip pool. It is safe for concurrent use.
 type Gossip struct {
-	id        string
-	cluster   string
-	list      *memberlist.Memberlist
-	keys      *memberlist.Keyring
-	transport *portTransport
-	events    *eventQueue
+	cluster        string
+	meta           []byte // this member's encoded wireMeta
+	list           *memberlist.Memberlist
+	keys           *memberlist.Keyring
+	transport      *portTransport
+	serversChanged chan struct{}
 
 	shutdownMu sync.Mutex // serializes Leave and Close, as memberlist requires
+	closed     bool       // guarded by shutdownMu
 
-	mu      sync.Mutex // guards the fields below
-	meta    wireMeta
-	closed  bool
+	mu      sync.Mutex
 	members map[string]Member // live members by ID, including this member
 }
 
@@ -111,15 +106,16 @@ func Start(cfg Config) (*Gossip, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
-	g := &Gossip{id: cfg.ID, cluster: cfg.ClusterID, keys: &memberlist.Keyring{}, events: newEventQueue(), members: map[string]Member{},
-		meta: wireMeta{Cluster: cfg.ClusterID, Role: cfg.Meta.Role, Name: cfg.Meta.Name, Addr: cfg.Meta.Addr}}
-	if _, err := encodeMeta(g.meta); err != nil {
+	meta, err := encodeMeta(wireMeta{Cluster: cfg.ClusterID, Role: cfg.Meta.Role, Name: cfg.Meta.Name, Addr: cfg.Meta.Addr})
+	if err != nil {
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
+	g := &Gossip{cluster: cfg.ClusterID, meta: meta, keys: &memberlist.Keyring{}, serversChanged: make(chan struct{}, 1),
+		members: map[string]Member{}}
 	if err := g.SetKeys(cfg.Keys); err != nil {
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
-	g.transport = newPortTransport(cfg.Port, cfg.Creds, cfg.Advertise, cfg.Log)
+	g.transport = newPortTransport(cfg.Port, cfg.Creds, cfg.Meta.Addr, cfg.Log)
 	list, err := memberlist.Create(cfg.memberlistConfig(g))
 	if err != nil {
 		_ = g.transport.Shutdown()
@@ -192,7 +188,6 @@ func (c Config) memberlistConfig(g *Gossip) *memberlist.Config {
 	m.HandoffQueueDepth = handoffQueueDepth
 	m.DelegateProtocolVersion, m.DelegateProtocolMin, m.DelegateProtocolMax = delegateProtocol, delegateProtocol, delegateProtocol
 	m.Delegate, m.Events, m.Merge, m.Alive = (*memberlistDelegate)(g), (*memberlistDelegate)(g), (*memberlistDelegate)(g), (*memberlistDelegate)(g)
-	m.Conflict = (*memberlistDelegate)(g)
 	m.Logger = newMemberlistLogger(c.Log)
 	return m
 }
@@ -225,43 +220,20 @@ func (g *Gossip) Members() []Member {
 	return slices.SortedFunc(maps.Values(g.members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// Events returns a channel that delivers changes of other members in order. Close closes the
-// channel. A reader that falls behind receives one Resync event in place of the missed events.
-func (g *Gossip) Events() <-chan Event { return g.events.out }
-
-func (g *Gossip) broadcastMeta(next wireMeta, timeout time.Duration) error {
-	g.mu.Lock()
-	// Memberlist removes a member that has left and panics if that member calls UpdateNode.
-	if g.closed || g.meta.Leaving {
-		g.mu.Unlock()
-		return net.ErrClosed
-	}
-	g.meta = next
-	g.mu.Unlock()
-	if err := g.list.UpdateNode(timeout); err != nil {
-		return fmt.Errorf("cannot update the gossip metadata: %w", err)
-	}
-	return nil
-}
+// ServersChanged returns a channel that receives a value after a server has joined, changed, left or
+// failed. Several changes may cause one value. Call Members for the current state.
+func (g *Gossip) ServersChanged() <-chan struct{} { return g.serversChanged }
 
 // Leave announces this member's departure, so that peers do not report a failure. It waits up to
 // timeout for the announcement to be sent. The caller must still call Close.
 func (g *Gossip) Leave(timeout time.Duration) error {
 	g.shutdownMu.Lock()
 	defer g.shutdownMu.Unlock()
-	g.mu.Lock()
-	next, closed := g.meta, g.closed
-	g.mu.Unlock()
-	if closed || next.Leaving {
+	if g.closed {
 		return nil
 	}
-	next.Leaving = true
-	// memberlist reports a departure and a failure through the same callback. Broadcasting the
-	// Leaving flag first lets peers distinguish the two. If the broadcast is lost, peers merely
-	// report Failed instead of Left.
-	first := g.broadcastMeta(next, timeout/2)
-	if err := g.list.Leave(timeout / 2); err != nil {
-		return fmt.Errorf("cannot leave the gossip network: %w", errors.Join(first, err))
+	if err := g.list.Leave(timeout); err != nil {
+		return fmt.Errorf("cannot leave the gossip network: %w", err)
 	}
 	return nil
 }
@@ -271,20 +243,11 @@ func (g *Gossip) Leave(timeout time.Duration) error {
 func (g *Gossip) Close() error {
 	g.shutdownMu.Lock()
 	defer g.shutdownMu.Unlock()
-	g.mu.Lock()
-	closed := g.closed
 	g.closed = true
-	g.mu.Unlock()
-	if closed {
-		return nil
-	}
-	err := g.list.Shutdown()
-	g.events.close()
-	return err
+	return g.list.Shutdown()
 }
 
 func encodeMeta(m wireMeta) ([]byte, error) {
-	m.Leaving = true // Check the size of the longest encoding.
 	b, err := json.Marshal(m)
 	if err != nil {
 		return nil, fmt.Errorf("encode gossip metadata: %w", err)
@@ -305,5 +268,5 @@ func decodeMeta(b []byte) (wireMeta, error) {
 
 func memberFromNode(n *memberlist.Node) Member {
 	m, _ := decodeMeta(n.Meta) // NotifyAlive has already validated the metadata.
-	return Member{ID: n.Name, Gossip: n.Address(), Meta: Meta{Role: m.Role, Name: m.Name, Addr: m.Addr}}
+	return Member{ID: n.Name, Meta: Meta{Role: m.Role, Name: m.Name, Addr: m.Addr}}
 }

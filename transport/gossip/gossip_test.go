@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"runtime"
 	"strings"
 	"sync"
@@ -44,10 +43,9 @@ func newCA(t *testing.T, clusterID string) *keyring.CA {
 // testMember is one gossip member and its port.
 type testMember struct {
 	*gossip.Gossip
-	port            *transport.Port
-	addr            string
-	unclaimedEvents []gossip.Event
-	stop            func() // stops the member without notifying others, as if killed
+	port *transport.Port
+	addr string
+	stop func() // stops the member without notifying others, as if killed
 }
 
 func newDiscardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
@@ -112,23 +110,14 @@ func startNewMember(t *testing.T, authority *keyring.CA, role pb.MemberRole, id 
 	return startMember(t, cfg, closePort)
 }
 
-// waitForEvent returns the given event about the member id, waiting for it if necessary. Events
-// about different members are unordered, so waitForEvent saves the other events for later calls.
-func (p *testMember) waitForEvent(t *testing.T, kind gossip.EventKind, id string) gossip.Event {
+// waitForMembers waits until the live members have the given space-separated IDs.
+func (p *testMember) waitForMembers(t *testing.T, want string) {
 	t.Helper()
-	for i, ev := range p.unclaimedEvents {
-		if ev.Kind == kind && ev.Member.ID == id {
-			p.unclaimedEvents = append(p.unclaimedEvents[:i], p.unclaimedEvents[i+1:]...)
-			return ev
+	wait.NoError(t, func() error {
+		if got := memberIDs(p); got != want {
+			return fmt.Errorf("Members() = %s, want %s", got, want)
 		}
-	}
-	what := fmt.Sprintf("the %s event of member %s", kind, id)
-	return wait.Receive(t, what, p.Events(), func(ev gossip.Event) bool {
-		if ev.Kind == kind && ev.Member.ID == id {
-			return true
-		}
-		p.unclaimedEvents = append(p.unclaimedEvents, ev)
-		return false
+		return nil
 	})
 }
 
@@ -152,64 +141,43 @@ func TestMembersDetectJoinsAndFailures(t *testing.T) {
 	a, b, c := startNewMember(t, authority, serverRole, "s-1"), startNewMember(t, authority, agentRole, "n-1"), startNewMember(t, authority, agentRole, "n-2")
 	mustJoin(t, b, a.addr)
 	mustJoin(t, c, a.addr)
-	a.waitForEvent(t, gossip.Joined, "n-1")
-	got := a.waitForEvent(t, gossip.Joined, "n-2").Member
-	if want := (gossip.Meta{Role: agentRole, Name: "host-n-2", Addr: c.addr}); got.Meta != want || got.Gossip != c.addr {
-		t.Errorf("the Joined event has member %+v, want metadata %+v and address %s", got, want, c.addr)
-	}
-	b.waitForEvent(t, gossip.Joined, "n-2")
-	c.waitForEvent(t, gossip.Joined, "n-1")
 	for _, p := range []*testMember{a, b, c} {
-		if got := memberIDs(p); got != "n-1 n-2 s-1" {
-			t.Errorf("Members() = %s, want n-1 n-2 s-1", got)
-		}
+		p.waitForMembers(t, "n-1 n-2 s-1")
+	}
+	if got, want := a.Members()[1].Meta, (gossip.Meta{Role: agentRole, Name: "host-n-2", Addr: c.addr}); got != want {
+		t.Errorf("Members() has the metadata %+v for n-2, want %+v", got, want)
 	}
 	c.stop()
-	a.waitForEvent(t, gossip.Failed, "n-2")
-	b.waitForEvent(t, gossip.Failed, "n-2")
-	if got := memberIDs(a); got != "n-1 s-1" {
-		t.Errorf("Members() after n-2 failed = %s, want n-1 s-1", got)
-	}
+	a.waitForMembers(t, "n-1 s-1")
+	b.waitForMembers(t, "n-1 s-1")
 }
 
-// TestMembershipEventsArriveInOrder has a member join, update its metadata, leave and rejoin.
-func TestMembershipEventsArriveInOrder(t *testing.T) {
+// TestServerChangesAreSignaled has a server join, leave and rejoin.
+func TestServerChangesAreSignaled(t *testing.T) {
 	authority := newCA(t, testClusterID)
 	startWithLongTimeouts := func(role pb.MemberRole, id string) *testMember { // Long timeouts keep a busy machine from looking like a failed member.
 		cfg, closePort := newMemberConfig(t, authority, role, id)
 		cfg.Profile = gossip.LAN
 		return startMember(t, cfg, closePort)
 	}
-	a, b := startWithLongTimeouts(serverRole, "s-1"), startWithLongTimeouts(agentRole, "n-1")
-	mustJoin(t, b, a.addr)
-	nextEvent := func(kind gossip.EventKind) gossip.Event {
+	a, b := startWithLongTimeouts(agentRole, "n-1"), startWithLongTimeouts(serverRole, "s-1")
+	waitForChange := func(want string) {
 		t.Helper()
-		ev := wait.Receive(t, fmt.Sprintf("a %s event", kind), a.Events(), nil)
-		if ev.Kind != kind {
-			t.Fatalf("next event = %s %s, want %s", ev.Member.ID, ev.Kind, kind)
-		}
-		return ev
+		wait.Receive(t, "a change to the members "+want, a.ServersChanged(), func(struct{}) bool { return memberIDs(a) == want })
 	}
-	nextEvent(gossip.Joined)
-	if err := b.UpdateMeta(gossip.Meta{Role: agentRole, Name: "renamed", Addr: b.addr}, operationTimeout); err != nil {
-		t.Fatal(err)
-	}
-	if ev := nextEvent(gossip.Updated); ev.Member.Meta.Name != "renamed" {
-		t.Errorf("the Updated event has member %+v, want the name \"renamed\"", ev.Member)
-	}
+	mustJoin(t, b, a.addr)
+	waitForChange("n-1 s-1")
 	if err := b.Leave(operationTimeout); err != nil {
 		t.Fatal(err)
 	}
-	nextEvent(gossip.Left)
+	waitForChange("n-1")
 	b.stop()
-	if got := memberIDs(a); got != "s-1" {
-		t.Errorf("Members() after n-1 left = %s, want s-1", got)
-	}
 	// The same member comes back at another address.
-	again := startWithLongTimeouts(agentRole, "n-1")
+	again := startWithLongTimeouts(serverRole, "s-1")
 	mustJoin(t, again, a.addr)
-	if ev := nextEvent(gossip.Joined); ev.Member.Meta.Addr != again.addr {
-		t.Errorf("the Joined event after the restart has member %+v, want the new address %s", ev.Member, again.addr)
+	waitForChange("n-1 s-1")
+	if got := a.Members()[1].Meta.Addr; got != again.addr {
+		t.Errorf("Members() after the restart has the address %s, want the new address %s", got, again.addr)
 	}
 }
 
@@ -259,7 +227,7 @@ func TestStartRejectsInvalidConfig(t *testing.T) {
 		"short key":   func(c *gossip.Config) { c.Keys = [][]byte{c.Keys[0][:16]} },
 		"no key":      func(c *gossip.Config) { c.Keys = nil },
 		"long name":   func(c *gossip.Config) { c.Meta.Name = strings.Repeat("x", gossip.MaxMetaBytes) },
-		"bad address": func(c *gossip.Config) { c.Advertise = "127.0.0.1:port" },
+		"bad address": func(c *gossip.Config) { c.Meta.Addr = "127.0.0.1:port" },
 	} {
 		bad := cfg
 		change(&bad)
@@ -298,21 +266,13 @@ func TestCloseStopsGoroutinesAndFreesPort(t *testing.T) {
 		if err := errors.Join(g.Leave(operationTimeout), g.Leave(operationTimeout)); err != nil {
 			t.Fatal(err)
 		}
-		if err := g.UpdateMeta(cfg.Meta, time.Second); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("UpdateMeta() after Leave() returned %v, want net.ErrClosed", err)
-		}
 		for range 2 {
 			if err := g.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for range g.Events() {
-		}
 		if err := g.Leave(time.Second); err != nil {
 			t.Errorf("Leave() after Close() returned %v, want nil", err)
-		}
-		if err := g.UpdateMeta(cfg.Meta, time.Second); err == nil {
-			t.Error("UpdateMeta() after Close() succeeded, want an error")
 		}
 	}
 	a.stop()

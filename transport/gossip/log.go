@@ -36,8 +36,6 @@ func (w slogWriter) Write(line []byte) (int, error) {
 			break
 		}
 	}
-	if w.to.Enabled(context.Background(), level) {
-		w.to.Log(context.Background(), level, "gossip: "+strings.TrimPrefix(text, "memberlist: "))
-	}
+	w.to.Log(context.Background(), level, "gossip: "+strings.TrimPrefix(text, "memberlist: "))
 	return len(line), nil
 }

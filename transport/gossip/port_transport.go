@@ -27,7 +27,6 @@ const (
 
 // portTransport implements memberlist's transport on a transport.Port.
 type portTransport struct {
-	port      *transport.Port
 	creds     *transport.Credentials
 	advertise string
 	log       *slog.Logger
@@ -43,7 +42,7 @@ type portTransport struct {
 var _ memberlist.NodeAwareTransport = (*portTransport)(nil)
 
 func newPortTransport(port *transport.Port, creds *transport.Credentials, advertise string, log *slog.Logger) *portTransport {
-	return &portTransport{port: port, creds: creds, advertise: advertise, log: log, udp: port.PacketConn(),
+	return &portTransport{creds: creds, advertise: advertise, log: log, udp: port.PacketConn(),
 		listener: port.Listener(transport.ProtoGossip), packets: make(chan *memberlist.Packet),
 		conns: make(chan net.Conn), done: make(chan struct{})}
 }
@@ -118,46 +117,22 @@ func (t *portTransport) isShutDown(err error) bool {
 
 // FinalAdvertiseAddr returns the IP address and port to advertise to other members.
 func (t *portTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	addr := t.port.Addr()
-	host, port := t.advertise, addr.Port
-	if h, p, err := net.SplitHostPort(t.advertise); err == nil {
-		n, err := strconv.ParseUint(p, 10, 16)
-		if err != nil {
-			return nil, 0, fmt.Errorf("invalid advertise address %q: %w", t.advertise, err)
-		}
-		host = h
-		if n != 0 {
-			port = int(n)
-		}
-	}
-	ip, err := advertiseIP(host, addr.IP)
+	host, portText, err := net.SplitHostPort(t.advertise)
 	if err != nil {
-		return nil, 0, err
+		return nil, 0, fmt.Errorf("invalid advertise address %q: %w", t.advertise, err)
 	}
-	if v4 := ip.To4(); v4 != nil {
-		ip = v4
-	}
-	return ip, port, nil
-}
-
-func advertiseIP(host string, bound net.IP) (net.IP, error) {
-	if host == "" {
-		if !bound.IsUnspecified() {
-			return bound, nil
-		}
-		return defaultHostIP()
-	}
-	if ip := net.ParseIP(host); ip != nil {
-		if ip.IsUnspecified() {
-			return defaultHostIP()
-		}
-		return ip, nil
+	port, err := strconv.ParseUint(portText, 10, 16)
+	if err != nil {
+		return nil, 0, fmt.Errorf("invalid advertise address %q: %w", t.advertise, err)
 	}
 	ips, err := lookupHostIPs(host)
 	if err != nil {
-		return nil, fmt.Errorf("cannot resolve the advertise address %q: %w", host, err)
+		return nil, 0, fmt.Errorf("cannot resolve the advertise address %q: %w", host, err)
 	}
-	return ips[0], nil
+	if v4 := ips[0].To4(); v4 != nil {
+		return v4, int(port), nil
+	}
+	return ips[0], int(port), nil
 }
 
 func lookupHostIPs(host string) ([]net.IP, error) {
@@ -181,26 +156,6 @@ func resolveHostPort(addr string) ([]string, error) {
 		out = append(out, net.JoinHostPort(ip.String(), port))
 	}
 	return out, nil
-}
-
-// defaultHostIP returns the host's first global unicast address, preferring IPv4. It returns the
-// loopback address if there is none.
-func defaultHostIP() (net.IP, error) {
-	addrs, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, fmt.Errorf("find an address to advertise: %w", err)
-	}
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok && n.IP.To4() != nil && n.IP.IsGlobalUnicast() {
-			return n.IP, nil
-		}
-	}
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {
-			return n.IP, nil
-		}
-	}
-	return net.IPv4(127, 0, 0, 1), nil
 }
 
 // WriteTo sends one packet.
