@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"sync"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -12,26 +11,29 @@ import (
 	"llmos/transport/codec"
 )
 
-// localCodecRates benchmarks the codecs on this machine on first use.
-var localCodecRates = sync.OnceValue(func() codec.Rates {
-	start := time.Now()
-	r, err := codec.BenchmarkRates(func() time.Duration { return time.Since(start) })
-	if err != nil {
-		return codec.Rates{} // With zero rates, chunks are sent uncompressed.
-	}
-	return r
-})
+// initialZstdBytes is how much untyped data a worker always compresses with zstd. A small transfer,
+// such as an edit of a project, ends before the speed of the link is known.
+const initialZstdBytes = 2 << 20
 
 // chunkEncoder compresses the chunks of one worker with the codec that suits the link.
 type chunkEncoder struct {
-	selector lazySelector
+	selector *codec.Selector
+	bytes    int
 	encoder  codec.Encoder
 	buf      []byte
 }
 
+func (e *chunkEncoder) selectCodec(link codec.LinkStats, dtype codec.DType, raw []byte) (codec.Codec, error) {
+	e.bytes += len(raw)
+	if dtype == codec.Bytes && e.bytes <= initialZstdBytes {
+		return codec.Zstd, nil
+	}
+	return e.selector.Select(link, dtype, nil, raw)
+}
+
 // encode returns the message for chunk i. Its data is raw itself, or is valid until the next call.
 func (e *chunkEncoder) encode(link codec.LinkStats, i int, dtype codec.DType, raw []byte) (*pb.ContentChunk, error) {
-	selected, err := e.selector.Select(link, dtype, nil, raw)
+	selected, err := e.selectCodec(link, dtype, raw)
 	if err != nil {
 		return nil, fmt.Errorf("choose how to encode chunk %d: %w", i, err)
 	}

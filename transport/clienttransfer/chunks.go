@@ -110,7 +110,7 @@ func sendChunks(ctx context.Context, m *chunk.Manifest, ranges []chunk.Range, re
 	}
 	queue := newChunkQueue(ranges)
 	work := func() error {
-		var encoder chunkEncoder
+		encoder := chunkEncoder{selector: codec.NewSelector()}
 		var buf []byte
 		for ctx.Err() == nil {
 			i, ok := queue.take()

@@ -73,6 +73,7 @@ func newDirectConn(conn net.Conn, keys transport.BulkKeys) *directConn {
 		out:      newFrameCipher(keys.Send),
 		in:       newFrameCipher(keys.Receive),
 		buf:      make([]byte, frameHeaderBytes+chunk.MaxSize+frameTagBytes),
+		encoder:  chunkEncoder{selector: codec.NewSelector()},
 		sameHost: isSameHost(conn),
 		opened:   time.Now(),
 	}

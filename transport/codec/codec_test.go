@@ -189,3 +189,10 @@ func TestEncodedBytesMatchGoldenValues(t *testing.T) {
 		}
 	}
 }
+
+func decodeWithOptionalBase(d *Decoder, dst []byte, c Codec, t DType, base, src []byte) error {
+	if c == Delta {
+		return d.DecodeDelta(dst, t, base, src)
+	}
+	return d.Decode(dst, c, t, src)
+}

@@ -24,7 +24,6 @@ type CompressionRatios [numCodecs]float64
 
 // Prediction is the cost model's estimate for one codec on one link.
 type Prediction struct {
-	Codec Codec
 	// Ratio is the compression ratio. Rate is the throughput in decoded bytes per second.
 	Ratio, Rate float64
 	// CPUSecondsPerByte is the CPU time per decoded byte, summed over both ends.
@@ -67,7 +66,7 @@ func PredictThroughput(l LinkStats, r *Rates, t DType, sizes CompressionRatios) 
 	wire := l.wireRate()
 	cores := float64(max(l.IdleCores, 1))
 	for c := range out {
-		p := Prediction{Codec: Codec(c), Ratio: sizes[c]}
+		p := Prediction{Ratio: sizes[c]}
 		encode, decode := 0.0, 0.0 // CPU seconds per decoded byte
 		if s := r.Speed(Codec(c), t); Codec(c) != Plain && s.Encode > 0 && s.Decode > 0 {
 			encode, decode = 1/s.Encode, 1/s.Decode

@@ -84,9 +84,9 @@ func measureChunkCost(b *testing.B, c Codec, t DType, chunk []byte) chunkCost {
 
 // simulateTransfer simulates sending the chunks repeatedly with codec c, or with the codec that a
 // Selector picks if c is negative. It returns the throughput and the codec.
-func simulateTransfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks [][]byte, costs *[numCodecs][]chunkCost) (bytesPerSecond float64, _ Codec) {
+func simulateTransfer(b *testing.B, link LinkStats, t DType, c int, chunks [][]byte, costs *[numCodecs][]chunkCost) (bytesPerSecond float64, _ Codec) {
 	const rounds = 64
-	p, chooser, chosen := simulatedTransfer{link: link}, NewSelector(rates), Codec(max(c, 0))
+	p, chooser, chosen := simulatedTransfer{link: link}, NewSelector(), Codec(max(c, 0))
 	total := 0
 	for i := range rounds * len(chunks) {
 		chunk, choosing := chunks[i%len(chunks)], time.Duration(0)
@@ -101,7 +101,6 @@ func simulateTransfer(b *testing.B, link LinkStats, t DType, rates Rates, c int,
 		cost := costs[chosen][i%len(chunks)]
 		p.addChunk(choosing+cost.encode, cost.decode, cost.bytes)
 		chooser.ObserveEncode(cost.used, t, len(chunk), cost.bytes, cost.encode)
-		chooser.Rates.ObserveDecode(cost.used, t, len(chunk), cost.decode)
 		total += len(chunk)
 	}
 	return float64(total) / p.opened, chosen
@@ -113,10 +112,6 @@ func simulateTransfer(b *testing.B, link LinkStats, t DType, rates Rates, c int,
 func BenchmarkChooser(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	rates, err := BenchmarkRates(threadCPUTime)
-	if err != nil {
-		b.Fatal(err)
-	}
 	for t := range DType(numDTypes) {
 		chunks := make([][]byte, 8)
 		var costs [numCodecs][]chunkCost
@@ -130,17 +125,17 @@ func BenchmarkChooser(b *testing.B) {
 			b.Run(fmt.Sprintf("%v/%s", t, l.name), func(b *testing.B) {
 				worst := -1.0
 				for b.Loop() {
-					sampler := NewSelector(rates)
+					sampler := NewSelector()
 					if _, err := sampler.Select(l.link, t, nil, chunks[0]); err != nil {
 						b.Fatal(err)
 					}
 					best := 0.0
 					for c := range int(Delta) {
-						rate, _ := simulateTransfer(b, l.link, t, rates, c, chunks, &costs)
+						rate, _ := simulateTransfer(b, l.link, t, c, chunks, &costs)
 						best = max(best, rate)
 						b.Logf("%v: predicted %s, measured %s", Codec(c), formatRate(sampler.states[t].expected[c].Rate), formatRate(rate))
 					}
-					rate, chosen := simulateTransfer(b, l.link, t, rates, -1, chunks, &costs)
+					rate, chosen := simulateTransfer(b, l.link, t, -1, chunks, &costs)
 					worst = max(worst, 1-rate/best)
 					b.Logf("chosen %v: measured %s", chosen, formatRate(rate))
 				}

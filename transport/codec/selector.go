@@ -25,8 +25,7 @@ const (
 // Selector picks the codec for each chunk of one transfer. It samples the data and keeps its choice
 // until another codec is clearly better. A Selector is not safe for concurrent use.
 type Selector struct {
-	// Rates is updated by ObserveEncode and ObserveDecode, and can initialize the Selector of a
-	// later transfer.
+	// Rates is updated by ObserveEncode.
 	Rates Rates
 
 	enc       Encoder
@@ -46,9 +45,8 @@ type selectionState struct {
 	expected          Predictions
 }
 
-// NewSelector returns a Selector that starts from r, such as the result of BenchmarkRates or the
-// Rates of an earlier transfer.
-func NewSelector(r Rates) *Selector { return &Selector{Rates: r} }
+// NewSelector returns a Selector that starts from the typical speeds of the codecs.
+func NewSelector() *Selector { return &Selector{Rates: typicalRates()} }
 
 // Select returns the codec for chunk, which holds elements of type t. base is the receiver's
 // earlier version of the chunk, or nil. Delta is selected only if there is a base. A sparse update

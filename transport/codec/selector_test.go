@@ -52,7 +52,7 @@ func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 		{local, BF16, nil, weights, Plain, "sending bf16 data uncompressed: expected throughput is 3.1 GB/s, compared with 1.6 GB/s as pack (bottleneck: cores)"},
 		{slow, Bytes, nil, syntheticWeights(Bytes, 200<<10, 1), Zstd, ""},
 	} {
-		chooser := NewSelector(uniformCodecRates())
+		chooser := &Selector{Rates: uniformCodecRates()}
 		if got := mustSelectCodec(t, chooser, c.link, c.dtype, c.base, c.chunk); got != c.want {
 			t.Errorf("Select() for link %+v = %v, want %v (%s)", c.link, got, c.want, chooser.Explain())
 		}
@@ -65,7 +65,7 @@ func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 func TestSelectorKeepsSmallDeltaOnBusyNode(t *testing.T) {
 	base := syntheticWeights(BF16, 200<<10, 1)
 	next := perturbedCopy(base, BF16)
-	c := NewSelector(uniformCodecRates())
+	c := &Selector{Rates: uniformCodecRates()}
 	for i := range 2 * exploreInterval {
 		if got := mustSelectCodec(t, c, LinkStats{Goodput: 118e6}, BF16, base, next); got != Delta {
 			t.Fatalf("chunk %d: Select() = %v, want %v (%s)", i, got, Delta, c.Explain())
@@ -83,7 +83,7 @@ func TestSparseChunkIsDeltaAfterRewrittenChunks(t *testing.T) {
 		sparse[at] ^= 1
 	}
 	for _, goodput := range []float64{0, 1e6, 1e11} {
-		c := NewSelector(uniformCodecRates())
+		c := &Selector{Rates: uniformCodecRates()}
 		link := LinkStats{Goodput: goodput}
 		for i := range exploreInterval {
 			mustSelectCodec(t, c, link, BF16, base, rewritten)
@@ -102,7 +102,7 @@ func TestSparseChunkIsDeltaAfterRewrittenChunks(t *testing.T) {
 func TestSelectorIgnoresBriefLinkSpeedChanges(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	slow, fast := LinkStats{Goodput: 118e6}, LinkStats{Goodput: 118e8}
-	c := NewSelector(uniformCodecRates())
+	c := &Selector{Rates: uniformCodecRates()}
 	expect := func(l LinkStats, chunks int, want Codec) {
 		t.Helper()
 		for i := range chunks {
@@ -119,17 +119,16 @@ func TestSelectorIgnoresBriefLinkSpeedChanges(t *testing.T) {
 }
 
 // TestSelectorAdaptsToObservedCodecSpeed checks that the selector abandons a codec that is slower
-// than its benchmark predicted, and never picks the delta codec without a base.
+// than expected, and never picks the delta codec without a base.
 func TestSelectorAdaptsToObservedCodecSpeed(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	link := LinkStats{Goodput: 118e7}
-	c := NewSelector(uniformCodecRates())
+	c := &Selector{Rates: uniformCodecRates()}
 	if got := mustSelectCodec(t, c, link, BF16, nil, weights); got != Pack {
 		t.Fatalf("the first Select() = %v, want pack", got)
 	}
 	for range 200 {
 		c.ObserveEncode(Pack, BF16, 1e6, 66e4, 10*time.Millisecond)
-		c.Rates.ObserveDecode(Pack, BF16, 1e6, 10*time.Millisecond)
 		mustSelectCodec(t, c, link, BF16, nil, weights)
 	}
 	if got := mustSelectCodec(t, c, link, BF16, nil, weights); got != Plain {
@@ -143,16 +142,13 @@ func TestSelectorAdaptsToObservedCodecSpeed(t *testing.T) {
 	}
 }
 
-func TestSpeedBenchmarkMeasuresEveryCodec(t *testing.T) {
-	now := time.Duration(0)
-	rates, err := BenchmarkRates(func() time.Duration { now += time.Millisecond; return now })
-	if err != nil {
-		t.Fatal(err)
-	}
-	for c := range Codec(numCodecs) {
+// The cost model takes a codec without a speed to cost nothing.
+func TestEveryCodecHasTypicalSpeed(t *testing.T) {
+	rates := NewSelector().Rates
+	for c := Zstd; c < numCodecs; c++ {
 		for dtype := range DType(numDTypes) {
-			if s := rates.Speed(c, dtype); s.Encode != benchmarkBytes*1000 || s.Decode != benchmarkBytes*1000 {
-				t.Errorf("Speed(%v, %v) = %+v, want %d bytes per second for encoding and decoding", c, dtype, s, benchmarkBytes*1000)
+			if s := rates.Speed(c, dtype); s.Encode <= 0 || s.Decode <= 0 {
+				t.Errorf("Speed(%v, %v) = %+v, want positive speeds", c, dtype, s)
 			}
 		}
 	}

@@ -131,32 +131,10 @@ type codecSelector struct {
 	selector *codec.Selector
 	link     codec.LinkStats
 	limit    float64 // rate limit in bytes per second; 0 means none
-	last     codec.Codec
-}
-
-// typicalCodecSpeeds is the throughput of each codec on one server core, in GB/s. A connection
-// starts from these estimates and refines them while encoding. Running codec.BenchmarkRates instead
-// would take as long as a short transfer.
-var typicalCodecSpeeds = map[codec.Codec][4]codec.Speed{ // indexed by codec.DType
-	codec.Zstd:  {{Encode: 0.6, Decode: 2}, {Encode: 6, Decode: 30}, {Encode: 6, Decode: 30}, {Encode: 6, Decode: 30}},
-	codec.Huff:  {{Encode: 0.5, Decode: 1}, {Encode: 1, Decode: 2}, {Encode: 1.1, Decode: 2}, {Encode: 1.7, Decode: 3.3}},
-	codec.Pack:  {{Encode: 1.4, Decode: 2.4}, {Encode: 6, Decode: 7}, {Encode: 5, Decode: 6}, {Encode: 6, Decode: 8}},
-	codec.Delta: {{Encode: 1.7, Decode: 4}, {Encode: 1.5, Decode: 2.3}, {Encode: 1.5, Decode: 2.3}, {Encode: 1.7, Decode: 3}},
-}
-
-func typicalRates() (r codec.Rates) {
-	took := func(speed float64) time.Duration { return time.Duration(chunk.MaxSize / speed) } // 1 GB/s is one byte per nanosecond
-	for c, speeds := range typicalCodecSpeeds {
-		for t, s := range speeds {
-			r.ObserveEncode(c, codec.DType(t), chunk.MaxSize, took(s.Encode))
-			r.ObserveDecode(c, codec.DType(t), chunk.MaxSize, took(s.Decode))
-		}
-	}
-	return r
 }
 
 func (c *codecSelector) initForConn(o *uploadConn) {
-	c.selector = codec.NewSelector(typicalRates())
+	c.selector = codec.NewSelector()
 	c.link = codec.LinkStats{Goodput: defaultGoodput, IdleCores: numCodecWorkers(), Encrypted: o.grant.sealer.encrypts(), CheapPlain: o.headerTags}
 	c.limit = float64(o.swarm.PeerBytesPerSecond)
 	if from, to := tcpAddrIP(o.conn.LocalAddr()), tcpAddrIP(o.conn.RemoteAddr()); from != nil && from.Equal(to) {
@@ -175,9 +153,7 @@ func tcpAddrIP(a net.Addr) net.IP {
 func (c *codecSelector) selectCodec(t codec.DType, old, raw []byte) (codec.Codec, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	picked, err := c.selector.Select(c.link, t, old, raw)
-	c.last = picked
-	return picked, err
+	return c.selector.Select(c.link, t, old, raw)
 }
 
 // selectWithoutSample selects the codec for a chunk that has no base, without reading the chunk. ok
@@ -188,8 +164,8 @@ func (c *codecSelector) selectWithoutSample(t codec.DType) (picked codec.Codec, 
 	if c.selector.NeedsSample(t, false) {
 		return codec.Plain, false
 	}
-	c.last, _ = c.selector.Select(c.link, t, nil, nil) // only sampling can fail
-	return c.last, true
+	picked, _ = c.selector.Select(c.link, t, nil, nil) // only sampling can fail
+	return picked, true
 }
 
 // observeEncode updates the speed estimate of a codec with one measurement.
@@ -214,12 +190,9 @@ func (c *codecSelector) clampGoodput() {
 	}
 }
 
-// explainSelection returns the most recently selected codec and a human-readable reason.
-func (c *codecSelector) explainSelection() (codec.Codec, string) {
+// explainSelection returns a human-readable reason for the most recent selection.
+func (c *codecSelector) explainSelection() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.selector == nil {
-		return codec.Plain, ""
-	}
-	return c.last, c.selector.Explain()
+	return c.selector.Explain()
 }

@@ -57,7 +57,7 @@ type FetchRequest struct {
 	Base chunk.Digest
 	// Background fetches are throttled while foreground transfers are active.
 	Background bool
-	// Name is a human-readable name for logs and progress reports.
+	// Name is a human-readable name for logs.
 	Name string
 	// StallTimeout is the maximum wait for the next chunk. Zero means DefaultStallTimeout.
 	StallTimeout time.Duration

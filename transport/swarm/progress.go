@@ -16,7 +16,6 @@ const maxFailureRunes = 400
 // Progress is a snapshot of a running fetch.
 type Progress struct {
 	Content    chunk.Digest
-	Name       string    // from the FetchRequest
 	Since      time.Time // start time
 	Size, Done int64     // total and present bytes; 0 until the manifest has arrived
 	Moved      int64     // decoded bytes received by this fetch
@@ -48,7 +47,7 @@ func (s *Swarm) FetchProgress() []Progress {
 func (f *activeFetch) progress() Progress {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	p := Progress{Content: f.digest, Name: f.request.Name, Since: f.startedAt, Moved: f.receivedBytes.Load(), Wire: f.wireBytes.Load(),
+	p := Progress{Content: f.digest, Since: f.startedAt, Moved: f.receivedBytes.Load(), Wire: f.wireBytes.Load(),
 		Rate: f.meter.rate, Background: !f.foreground.Load(), Reason: f.codecExplanation}
 	for _, in := range f.conns {
 		p.Sources = append(p.Sources, in.source.NodeID)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"sync"
 	"time"
 
 	"llmos/proto/util/ctxtime"
@@ -104,7 +103,7 @@ gather:
 	if err := c.offerStripes(); err != nil {
 		return err
 	}
-	return c.recordSentFrames(frames, bytes)
+	return c.updateSelection()
 }
 
 // writeFrames writes frames to the connection. The payload of a frame with a file goes from the page
@@ -130,43 +129,25 @@ func (c *uploadConn) writeFrames(frames []*frame) error {
 	return err
 }
 
-// uploadStats holds the statistics of an uploadConn.
-type uploadStats struct {
-	mu              sync.Mutex
-	wireBytes       int64     // bytes sent on the wire
-	decodedBytes    int64     // decoded size of the sent frames
-	meter           rateMeter // rate of decoded bytes
-	lastExplanation string
-	explainedAt     time.Time // when lastExplanation was sent
-}
-
-// recordSentFrames updates the statistics and passes the connection's goodput to the codec
-// selector. If the explanation of the codec choice has changed, the new explanation is sent to the
-// receiver, at most once per explanationInterval.
-func (c *uploadConn) recordSentFrames(frames []*frame, bytes int) error {
+// updateSelection passes the connection's goodput to the codec selector. If the explanation of the
+// codec choice has changed, the new explanation is sent to the receiver, at most once per
+// explanationInterval.
+func (c *uploadConn) updateSelection() error {
 	now := time.Now()
-	c.stats.mu.Lock()
-	c.stats.wireBytes += int64(bytes)
-	for _, f := range frames {
-		c.stats.decodedBytes += int64(f.size)
-		c.stats.meter.add(f.size)
-	}
-	_, updated := c.stats.meter.updateRate(now)
-	note := ""
-	if updated && now.Sub(c.stats.explainedAt) >= explanationInterval {
-		if _, reason := c.selector.explainSelection(); reason != c.stats.lastExplanation {
-			note, c.stats.lastExplanation, c.stats.explainedAt = reason, reason, now
-		}
-	}
-	c.stats.mu.Unlock()
 	// The delivery rate also falls while either end is short of CPU time, when compression would
 	// only slow the transfer. The recent maximum is closer to the capacity of the link.
 	if goodput := c.goodput.add(now, transport.TCPDeliveryRate(c.conn.Conn)); goodput > 0 {
 		c.selector.observeGoodput(goodput)
 	}
-	if note == "" {
+	if now.Before(c.nextExplanationAt) {
 		return nil
 	}
+	note := c.selector.explainSelection()
+	if note == c.lastExplanation {
+		return nil
+	}
+	c.lastExplanation = note
+	c.nextExplanationAt = now.Add(explanationInterval)
 	text := note[:min(len(note), maxExplanationBytes)]
 	buf := append(getBuffer(headerBytes + len(text) + tagBytes)[:headerBytes], text...)
 	buf = c.grant.sealer.seal(buf, frameHeader{kind: kindCodecExplanation, size: len(text)}, chunk.Digest{})

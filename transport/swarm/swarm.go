@@ -88,7 +88,6 @@ type Swarm struct {
 
 	mu           sync.Mutex
 	fetches      map[chunk.Digest]*activeFetch
-	uploads      map[*uploadConn]struct{}
 	frameSignals map[chunk.Digest]*broadcastSignal // signaled when a frame of the content arrives
 	contentRefs  map[chunk.Digest]int              // number of fetches and uploads of the content
 	peers        map[string]*peerState             // by member identity
@@ -102,7 +101,7 @@ func New(c Config) *Swarm {
 		c.FrameCacheBytes = defaultFrameCacheBytes
 	}
 	return &Swarm{Config: c, cache: newFrameCache(c.FrameCacheBytes), throttle: newBackgroundThrottle(),
-		fetches: map[chunk.Digest]*activeFetch{}, uploads: map[*uploadConn]struct{}{}, frameSignals: map[chunk.Digest]*broadcastSignal{},
+		fetches: map[chunk.Digest]*activeFetch{}, frameSignals: map[chunk.Digest]*broadcastSignal{},
 		contentRefs: map[chunk.Digest]int{}, peers: map[string]*peerState{}}
 }
 

@@ -46,7 +46,9 @@ type uploadConn struct {
 	releaseContent  func()
 	limiter         *rate.Limiter // shared by all connections to this receiver; nil means no limit
 	selector        codecSelector
-	stats           uploadStats
+
+	lastExplanation   string    // used only by sendLoop
+	nextExplanationAt time.Time // used only by sendLoop
 
 	mu        sync.Mutex
 	requested []int
@@ -61,9 +63,6 @@ func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, hello *pb.BulkHel
 		o.manifest = c.Manifest().Encode()
 	}
 	o.frameSignal, o.releaseContent = s.acquireContent(p.content)
-	s.mu.Lock()
-	s.uploads[o] = struct{}{}
-	s.mu.Unlock()
 	return o
 }
 
@@ -80,9 +79,6 @@ func (c *uploadConn) encodeWelcome() []byte {
 }
 
 func (c *uploadConn) close() {
-	c.swarm.mu.Lock()
-	delete(c.swarm.uploads, c)
-	c.swarm.mu.Unlock()
 	c.releaseContent()
 	if c.base != nil {
 		_ = c.base.Close()
@@ -103,6 +99,7 @@ func (c *uploadConn) run(ctx context.Context) error {
 	defer stop()
 	c.controlOut, c.controlIn = newControlStreams(c.conn)
 	c.selector.initForConn(c)
+	c.nextExplanationAt = time.Now().Add(pollInterval) // a short transfer needs no explanation
 	ready := make(chan *frame, sendQueueDepth)
 	var work sync.WaitGroup
 	do := func(f func(context.Context) error) {

@@ -112,11 +112,7 @@ func encodeMain(args []string) error {
 	spans := codec.DetectLayout(f, int64(len(data)))
 	s := &codecSender{codecName: args[2]}
 	runtime.LockOSThread()
-	rates, err := codec.BenchmarkRates(threadCPUTime)
-	if err != nil {
-		return err
-	}
-	s.selector = codec.NewSelector(rates)
+	s.selector = codec.NewSelector()
 	if s.conn, err = net.Dial("tcp", args[0]); err != nil {
 		return err
 	}
