@@ -21,8 +21,7 @@ const maxStepNameBytes = 64
 
 // stepTable numbers the steps of a job, holds their resources and keeps their records.
 type stepTable struct {
-	job   *pb.SlurmAllocation
-	hosts []string
+	job *pb.SlurmAllocation
 
 	mu      sync.Mutex
 	ledger  *slurm.StepLedger
@@ -50,7 +49,7 @@ type stepWaiter struct {
 }
 
 func newStepTable(job *pb.SlurmAllocation, hosts []string) *stepTable {
-	t := &stepTable{job: job, hosts: hosts, ledger: slurm.NewStepLedger(job, hosts)}
+	t := &stepTable{job: job, ledger: slurm.NewStepLedger(job, hosts)}
 	t.idle.L = &t.mu
 	return t
 }

@@ -34,7 +34,6 @@ type Root interface {
 // rejected.
 type Source struct {
 	Root      Root   // for example, a task's working directory
-	RootAlias string // another path for Root, such as the path inside a container; may be empty
 	Path      string // path of the file or directory, relative to Root
 	OwnerUID  int    // user ID that must own every file; negative allows any owner
 	SkipName  string // name of a top-level entry of the directory to omit

@@ -50,7 +50,7 @@ func (src *Source) internalLinkTarget(name, dstPath string) (text string, within
 		return "", false
 	}
 	if path.IsAbs(text) {
-		if text = src.relativeToRoot(text); text == "" {
+		if text, err = filepath.Rel(src.Root.Name(), text); err != nil || !filepath.IsLocal(text) {
 			return "", false
 		}
 		if text, err = filepath.Rel(path.Dir(name), text); err != nil {
@@ -59,17 +59,6 @@ func (src *Source) internalLinkTarget(name, dstPath string) (text string, within
 	}
 	text = path.Clean(text)
 	return text, isLinkWithinContent(dstPath, text)
-}
-
-// relativeToRoot converts an absolute path under Root or RootAlias to a path relative to the root.
-// The result is empty for any other path.
-func (src *Source) relativeToRoot(absPath string) string {
-	for _, root := range []string{src.Root.Name(), src.RootAlias} {
-		if rel, err := filepath.Rel(root, absPath); root != "" && err == nil && filepath.IsLocal(rel) {
-			return rel
-		}
-	}
-	return ""
 }
 
 // isLinkWithinContent reports whether text, the target of a link at dstPath, is a clean relative

@@ -14,15 +14,14 @@ func TestSymlinksKeepTargetsAfterStoreAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	writeTestFile(t, filepath.Join(dir, "out", "runs", "7", "model"), []byte("seven"), 0o644)
 	links := map[string]string{ // the links that a program creates, with their targets
-		"out/latest":            "runs/7",
-		"out/runs/first":        "7",
-		"out/runs/7/up":         "../..",
-		"out/lock":              "host:1234",
-		"out/whole":             filepath.Join(dir, "out/runs/7"),
-		"out/runs/7/own":        filepath.Join(dir, "out/runs/7/model"),
-		"out/as-in-a-container": "/workspace/out/runs",
+		"out/latest":     "runs/7",
+		"out/runs/first": "7",
+		"out/runs/7/up":  "../..",
+		"out/lock":       "host:1234",
+		"out/whole":      filepath.Join(dir, "out/runs/7"),
+		"out/runs/7/own": filepath.Join(dir, "out/runs/7/model"),
 	}
-	want := map[string]string{"out/whole": "runs/7", "out/runs/7/own": "model", "out/as-in-a-container": "runs"}
+	want := map[string]string{"out/whole": "runs/7", "out/runs/7/own": "model"}
 	for name, to := range links {
 		if err := os.Symlink(to, filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
@@ -36,7 +35,7 @@ func TestSymlinksKeepTargetsAfterStoreAndRestore(t *testing.T) {
 	} else {
 		defer l.Close()
 	}
-	src := Source{Root: mustOpenRoot(t, dir), RootAlias: "/workspace", Path: "out", OwnerUID: -1, Quiescent: true}
+	src := Source{Root: mustOpenRoot(t, dir), Path: "out", OwnerUID: -1, Quiescent: true}
 	s := newTempStore(t)
 	m, err := s.Add(t.Context(), src)
 	if err != nil {

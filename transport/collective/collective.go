@@ -61,10 +61,7 @@ func (g *Group) Broadcast(ctx context.Context, root int, data []float32) error {
 	if root < 0 || root >= g.cfg.World {
 		return fmt.Errorf("invalid broadcast root rank %d: must be from 0 to %d", root, g.cfg.World-1)
 	}
-	if len(data) > ElementsMax {
-		return fmt.Errorf("cannot broadcast %d elements; the limit is %d", len(data), ElementsMax)
-	}
-	return g.runExchange(ctx, opBroadcast, Exchange{Vector: sliceVector(data), Length: len(data), Reduce: true, Spread: true}, root)
+	return g.Exchange(ctx, Exchange{Vector: sliceVector(data), Length: len(data), Reduce: true, Spread: true, Single: true, Root: root})
 }
 
 // AllGather returns the bytes that each rank passed as local, indexed by rank. Lengths may differ

@@ -9,9 +9,6 @@ import (
 	"llmos/transport/codec/gradient"
 )
 
-// noRoot is the root value of a collective to which every rank contributes.
-const noRoot = -1
-
 // exchangeState is the state of one running collective over a vector. Each rank sends its
 // contributions, called parts, to the owners of the slices. Each owner adds the parts and sends the
 // sums to all ranks. In a broadcast, only the root sends parts.
@@ -27,7 +24,6 @@ type exchangeState struct {
 	Exchange
 	op        operation
 	seq       uint32
-	root      int
 	chunkSize int            // elements per chunk
 	slices    []elementRange // indexed by rank
 	ownSlice  elementRange   // this rank's slice
@@ -40,7 +36,8 @@ type exchangeState struct {
 }
 
 // runExchange runs one collective over float32 values.
-func (g *Group) runExchange(ctx context.Context, op operation, params Exchange, root int) error {
+func (g *Group) runExchange(ctx context.Context, params Exchange) error {
+	op := params.operation()
 	seq, err := g.beginCollective(op)
 	if err != nil {
 		return err
@@ -49,7 +46,7 @@ func (g *Group) runExchange(ctx context.Context, op operation, params Exchange, 
 	if len(members) == 1 {
 		return g.endCollective(nil) // with a single member, the vector is already the result
 	}
-	x := &exchangeState{failureMonitor: g.newFailureMonitor(op, seq), Exchange: params, op: op, seq: seq, root: root, chunkSize: elementsPerChunk(params.Codec),
+	x := &exchangeState{failureMonitor: g.newFailureMonitor(op, seq), Exchange: params, op: op, seq: seq, chunkSize: elementsPerChunk(params.Codec),
 		slices: params.slicesByRank(members, g.cfg.World), arrived: make([]int, g.cfg.World), sent: make([]int, g.cfg.World)}
 	x.ownSlice = x.slices[g.cfg.Rank]
 	x.sums = make([][]byte, x.numChunks(x.ownSlice))
@@ -90,7 +87,7 @@ func (e *exchangeState) chunkSpan(s elementRange, i int) elementRange {
 
 // contributes reports whether rank sends parts in this exchange.
 func (e *exchangeState) contributes(rank int) bool {
-	return e.Reduce && (e.root == noRoot || e.root == rank)
+	return e.Reduce && (!e.Single || e.Root == rank)
 }
 
 // residualFor returns the residual of the given elements, or nil if there is no residual.

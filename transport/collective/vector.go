@@ -3,6 +3,7 @@ package collective
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"llmos/transport/codec/gradient"
 )
@@ -81,6 +82,8 @@ func (e Exchange) validate(g *Group) error {
 // operation returns the operation code for the frames of this exchange.
 func (e Exchange) operation() operation {
 	switch {
+	case e.Single:
+		return opBroadcast
 	case e.Reduce && e.Spread:
 		return opAllReduce
 	case e.Reduce:
@@ -96,13 +99,10 @@ func (g *Group) Exchange(ctx context.Context, x Exchange) error {
 	if err := x.validate(g); err != nil {
 		return err
 	}
-	if !x.Single {
-		return g.runExchange(ctx, x.operation(), x, noRoot)
-	}
-	if x.Root < 0 || x.Root >= g.cfg.World || (x.Root != g.cfg.Rank && g.peers[x.Root] == nil) {
+	if x.Single && !slices.Contains(g.Members(), x.Root) {
 		return fmt.Errorf("invalid %s root rank %d: must be one of %v", opBroadcast, x.Root, g.Members())
 	}
-	return g.runExchange(ctx, opBroadcast, x, x.Root)
+	return g.runExchange(ctx, x)
 }
 
 // slicesByRank returns the range of elements that each rank owns.

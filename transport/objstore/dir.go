@@ -127,21 +127,12 @@ func (s *fileSectionReader) Close() error { return s.file.Close() }
 // List walks the directory tree in the byte order of full object names.
 func (s *dirStore) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo, error] {
 	return func(yield func(ObjectInfo, error) bool) {
-		dir, _ := splitDir(prefix)
+		dir := prefix[:max(strings.LastIndexByte(prefix, '/'), 0)]
 		if dir != "" && validateName(dir) != nil {
 			return // No valid object name has this prefix.
 		}
 		s.walk(ctx, dir, prefix, yield)
 	}
-}
-
-// splitDir splits name at the last slash.
-func splitDir(name string) (dir, file string) {
-	i := strings.LastIndexByte(name, '/')
-	if i < 0 {
-		return "", name
-	}
-	return name[:i], name[i+1:]
 }
 
 // walk yields the objects under dir that match prefix. It returns false if the iteration must stop.

@@ -52,7 +52,7 @@ func (r *ImageResolver) Resolve(ctx context.Context) (docker.Image, ResolvedImag
 	defer r.SetWaitReason("")
 	lookups := 0
 	if docker.IsMutableTag(r.Name) {
-		if old, err := r.Client.InspectImage(ctx, r.Name); err == nil && r.refreshMutableTag(ctx, old) {
+		if _, err := r.Client.InspectImage(ctx, r.Name); err == nil && r.refreshMutableTag(ctx) {
 			lookups = 1
 		}
 	}
@@ -144,7 +144,7 @@ func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry
 // refreshMutableTag pulls r.Name if the registry has a newer image, and reports whether the local
 // image is now confirmed as current. A failure is not fatal: the local image is usable and may have
 // been built locally.
-func (r *ImageResolver) refreshMutableTag(ctx context.Context, old docker.Image) bool {
+func (r *ImageResolver) refreshMutableTag(ctx context.Context) bool {
 	if r.registryAuth == "" {
 		r.registryAuth = LookupRegistryAuth(ctx, r.Name, r.LogNotice)
 	}

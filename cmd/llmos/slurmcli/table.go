@@ -39,11 +39,11 @@ const (
 )
 
 // cutWidth parses the [.][WIDTH] at the start of text.
-func cutWidth(text string) (width int, right, given bool, rest string) {
+func cutWidth(text string) (width int, right bool, rest string) {
 	text, right = strings.CutPrefix(text, ".")
 	rest = strings.TrimLeft(text, "0123456789")
-	width, err := strconv.Atoi(text[:len(text)-len(rest)])
-	return min(width, maxColumnWidth), right, err == nil, rest
+	width, _ = strconv.Atoi(text[:len(text)-len(rest)]) // 0 if there is no width
+	return min(width, maxColumnWidth), right, rest
 }
 
 // parseFormat parses a format such as "%.18i %j".
@@ -60,7 +60,7 @@ func parseFormat[R any](format string, fields []field[R]) (t table[R], _ error) 
 	parts := strings.Split(format, "%")
 	t.prefix = parts[0]
 	for _, part := range parts[1:] {
-		width, right, _, rest := cutWidth(part)
+		width, right, rest := cutWidth(part)
 		i := slices.IndexFunc(fields, func(f field[R]) bool { return rest != "" && f.letter == rest[0] })
 		if i < 0 {
 			return t, fmt.Errorf("llmos does not support the format specification %%%.1s", rest)
@@ -80,7 +80,7 @@ func parseLongFormat[R any](format string, fields []field[R]) (t table[R], _ err
 		}
 		c := column[R]{field: &fields[i], width: defaultLongWidth}
 		if hasSize {
-			c.width, c.right, _, c.suffix = cutWidth(size)
+			c.width, c.right, c.suffix = cutWidth(size)
 		}
 		t.columns = append(t.columns, c)
 	}

@@ -98,7 +98,7 @@ func (t *Terminal) runConnection(ctx context.Context) (*pb.ExecEnd, error) {
 		}
 		switch out := out.GetOutput().(type) {
 		case *pb.ExecOutput_Started:
-			err = t.handleStarted(stream, out.Started)
+			t.handleStarted(stream, out.Started)
 		case *pb.ExecOutput_Stdout:
 			_, err = t.Out.Write(out.Stdout)
 			t.outputOffset += uint64(len(out.Stdout))
@@ -132,7 +132,7 @@ func (t *Terminal) classifyStreamError(ctx context.Context, err error) error {
 }
 
 // handleStarted handles the first message of a connection and starts sending input.
-func (t *Terminal) handleStarted(stream pb.ClusterService_ExecClient, s *pb.ExecStarted) error {
+func (t *Terminal) handleStarted(stream pb.ClusterService_ExecClient, s *pb.ExecStarted) {
 	if t.noticeTimer != nil {
 		t.noticeTimer.Stop()
 		t.noticeTimer = nil
@@ -145,7 +145,6 @@ func (t *Terminal) handleStarted(stream pb.ClusterService_ExecClient, s *pb.Exec
 	if first {
 		go t.input.readFromTTY(keyboard(t.TTY))
 	}
-	return nil
 }
 
 // sendInputLoop sends typed input and size changes until the connection is lost.

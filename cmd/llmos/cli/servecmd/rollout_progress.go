@@ -22,7 +22,6 @@ const maxCrashRounds = 3
 // do not print or read the clock.
 type RolloutStatusFormatter struct {
 	tty      bool
-	colors   clibase.Colorizer
 	revision uint64 // target revision; 0 means the latest in the first view
 	blocked  bool   // the server reported at submission that no new replica can start
 

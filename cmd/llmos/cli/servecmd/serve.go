@@ -235,7 +235,7 @@ var ErrServiceReady = errors.New("the service is ready")
 // shown and the replica counts into out. An interrupt ends the wait, but not the rollout.
 func WaitForServiceReady(ctx context.Context, a *clibase.App, s *clibase.Session, shown *pb.JobSpec, resp *pb.SubmitJobResponse,
 	out *ServiceEndpoints) error {
-	u := &RolloutStatusFormatter{tty: a.ErrTTY, colors: a.StderrColorizer(), revision: resp.Revision, blocked: resp.UpdateBlocked}
+	u := &RolloutStatusFormatter{tty: a.ErrTTY, revision: resp.Revision, blocked: resp.UpdateBlocked}
 	w := &clibase.StatusPrinter{A: a, Formatter: u, UseStatusLine: a.ErrTTY}
 	stopDrawing := w.StartRedrawLoop()
 	err := s.WatchJob(ctx, resp.JobId, func(v *pb.JobView) error {
