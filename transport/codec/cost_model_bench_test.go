@@ -84,7 +84,9 @@ func measureChunkCost(b *testing.B, c Codec, t DType, chunk []byte) chunkCost {
 
 // simulateTransfer simulates sending the chunks repeatedly with codec c, or with the codec that a
 // Selector picks if c is negative. It returns the throughput and the codec.
-func simulateTransfer(b *testing.B, link LinkStats, t DType, c int, chunks [][]byte, costs *[numCodecs][]chunkCost) (bytesPerSecond float64, _ Codec) {
+func simulateTransfer(
+	b *testing.B, link LinkStats, t DType, c int, chunks [][]byte, costs *[numCodecs][]chunkCost,
+) (bytesPerSecond float64, _ Codec) {
 	const rounds = 64
 	p, chooser, chosen := simulatedTransfer{link: link}, NewSelector(), Codec(max(c, 0))
 	total := 0

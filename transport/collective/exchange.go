@@ -46,8 +46,9 @@ func (g *Group) runExchange(ctx context.Context, params Exchange) error {
 	if len(members) == 1 {
 		return g.endCollective(nil) // with a single member, the vector is already the result
 	}
-	x := &exchangeState{failureMonitor: g.newFailureMonitor(op, seq), Exchange: params, op: op, seq: seq, chunkSize: elementsPerChunk(params.Codec),
-		slices: params.slicesByRank(members, g.cfg.World), arrived: make([]int, g.cfg.World), sent: make([]int, g.cfg.World)}
+	x := &exchangeState{failureMonitor: g.newFailureMonitor(op, seq), Exchange: params, op: op, seq: seq,
+		chunkSize: elementsPerChunk(params.Codec), slices: params.slicesByRank(members, g.cfg.World),
+		arrived: make([]int, g.cfg.World), sent: make([]int, g.cfg.World)}
 	x.ownSlice = x.slices[g.cfg.Rank]
 	x.sums = make([][]byte, x.numChunks(x.ownSlice))
 	x.cond = sync.NewCond(&x.mu)

@@ -43,7 +43,7 @@ func (d *memberlistDelegate) NotifyLeave(n *memberlist.Node) { d.recordMember(n,
 // NotifyUpdate replaces a member's metadata in the table.
 func (d *memberlistDelegate) NotifyUpdate(n *memberlist.Node) { d.recordMember(n, true) }
 
-// recordMember updates the member table, and signals the change if the member is a server.
+// recordMember updates the member table, and signals the change if the member is another server.
 // Reading n is safe here because memberlist holds its node lock during the callback.
 func (d *memberlistDelegate) recordMember(n *memberlist.Node, isAlive bool) {
 	member := memberFromNode(n)
@@ -54,7 +54,7 @@ func (d *memberlistDelegate) recordMember(n *memberlist.Node, isAlive bool) {
 	} else {
 		delete(d.members, n.Name)
 	}
-	if member.Meta.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
+	if member.Meta.Role == pb.MemberRole_MEMBER_ROLE_SERVER && n.Name != d.id {
 		select {
 		case d.serversChanged <- struct{}{}:
 		default:

@@ -4,9 +4,8 @@ import "time"
 
 // ListsSelfAsAlive reports whether memberlist considers the local member alive.
 func (g *Gossip) ListsSelfAsAlive() bool {
-	self := g.list.LocalNode().Name
 	for _, n := range g.list.Members() {
-		if n.Name == self {
+		if n.Name == g.id {
 			return true
 		}
 	}

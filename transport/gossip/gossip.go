@@ -87,6 +87,7 @@ type Config struct {
 
 // Gossip is this process's membership in the gossip pool. It is safe for concurrent use.
 type Gossip struct {
+	id             string
 	cluster        string
 	meta           []byte // this member's encoded wireMeta
 	list           *memberlist.Memberlist
@@ -110,7 +111,7 @@ func Start(cfg Config) (*Gossip, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start gossip: %w", err)
 	}
-	g := &Gossip{cluster: cfg.ClusterID, meta: meta, keys: &memberlist.Keyring{}, serversChanged: make(chan struct{}, 1),
+	g := &Gossip{id: cfg.ID, cluster: cfg.ClusterID, meta: meta, keys: &memberlist.Keyring{}, serversChanged: make(chan struct{}, 1),
 		members: map[string]Member{}}
 	if err := g.SetKeys(cfg.Keys); err != nil {
 		return nil, fmt.Errorf("start gossip: %w", err)
@@ -220,8 +221,8 @@ func (g *Gossip) Members() []Member {
 	return slices.SortedFunc(maps.Values(g.members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// ServersChanged returns a channel that receives a value after a server has joined, changed, left or
-// failed. Several changes may cause one value. Call Members for the current state.
+// ServersChanged returns a channel that receives a value after another server has joined, changed, left
+// or failed. Several changes may cause one value. Call Members for the current state.
 func (g *Gossip) ServersChanged() <-chan struct{} { return g.serversChanged }
 
 // Leave announces this member's departure, so that peers do not report a failure. It waits up to

@@ -106,7 +106,8 @@ func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 			t.Errorf("the upload to a stalled reader returned %v after %s, want ErrDeadlineExceeded after %s", err, time.Since(start), frameTimeout)
 		}
 		if o.close(); s.cache.frames.Cost() != 0 || len(s.contentRefs) != 0 {
-			t.Errorf("the source keeps %d cached bytes and %d transfers after close(), want 0 and 0", s.cache.frames.Cost(), len(s.contentRefs))
+			t.Errorf("the source keeps %d cached bytes and %d transfers after close(), want 0 and 0",
+				s.cache.frames.Cost(), len(s.contentRefs))
 		}
 	})
 }
