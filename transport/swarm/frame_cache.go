@@ -57,6 +57,7 @@ type frameKey struct {
 // each holder must call release once.
 type frame struct {
 	frameKey
+	kind  frameKind
 	size  int // decoded size of the chunk
 	bytes []byte
 	// availableBase is the base that the encoder could have used, or zero.
@@ -77,7 +78,7 @@ func (f *frame) wireBytes() int {
 
 // newFrame returns a frame with one reference. base is the delta base of the frame's connection.
 func newFrame(key frameKey, h frameHeader, base chunk.Digest, bytes []byte) *frame {
-	f := &frame{frameKey: key, size: h.size, bytes: bytes, availableBase: base}
+	f := &frame{frameKey: key, kind: h.kind, size: h.size, bytes: bytes, availableBase: base}
 	f.headerTag = h.integrity.hasHeaderTag()
 	if h.codec == codec.Delta {
 		f.base = base

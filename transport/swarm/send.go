@@ -103,7 +103,7 @@ gather:
 	if err := c.offerStripes(); err != nil {
 		return err
 	}
-	return c.updateSelection()
+	return c.updateSelection(f)
 }
 
 // writeFrames writes frames to the connection. The payload of a frame with a file goes from the page
@@ -131,15 +131,15 @@ func (c *uploadConn) writeFrames(frames []*frame) error {
 
 // updateSelection passes the connection's goodput to the codec selector. If the explanation of the
 // codec choice has changed, the new explanation is sent to the receiver, at most once per
-// explanationInterval.
-func (c *uploadConn) updateSelection() error {
+// explanationInterval. A receiver rejects an explanation between the frames of the manifest.
+func (c *uploadConn) updateSelection(sent *frame) error {
 	now := time.Now()
 	// The delivery rate also falls while either end is short of CPU time, when compression would
 	// only slow the transfer. The recent maximum is closer to the capacity of the link.
 	if goodput := c.goodput.add(now, transport.TCPDeliveryRate(c.conn.Conn)); goodput > 0 {
 		c.selector.observeGoodput(goodput)
 	}
-	if now.Before(c.nextExplanationAt) {
+	if sent.kind == kindManifest || now.Before(c.nextExplanationAt) {
 		return nil
 	}
 	note := c.selector.explainSelection()
