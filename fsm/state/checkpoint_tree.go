@@ -360,11 +360,3 @@ func (s *SavedStep) StoredParts() (parts []*pb.StoredPart) {
 	}
 	return parts
 }
-
-// ResumesFromTree reports whether the next attempt of a job may load a tree, which only some agents can.
-func (s *State) ResumesFromTree(j *pb.Job) bool {
-	if parts := j.Store.GetNewest().GetParts(); len(parts) > 0 && parts[0].Tree != nil {
-		return true
-	}
-	return j.SavedMs != 0 && s.checkpointView().jobTotals(j.Id).trees > 0
-}

@@ -367,9 +367,6 @@ func (c *Controller) isInBackoff(j *pb.Job) bool {
 
 func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	job := c.guard.ConstrainJob(c.st, e.value, e.job.Spec, access.JobLimit(e.job))
-	if c.st.ResumesFromTree(e.job) {
-		job = schedulerinput.RequireCheckpointTrees(job)
-	}
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
 	c.placeNearVolumes(e.job.Spec, e.job.User, &job)

@@ -42,11 +42,7 @@ func restoreSpaceWarning(st *state.State, job *pb.Job, step *state.SavedStep) (w
 		space := n.DiskBytes - limits.StoreReserveBytes
 		inStore := max(keep*stored[n.Id], own)
 		least, all := inStore+latest, inStore+keep*latest
-		switch {
-		case n.RestoreSupport == pb.RestoreSupport_RESTORE_SUPPORT_UNSPECIFIED: // the store and the directory have all saves
-			least = 2 * keep * latest
-			all = least
-		case restoresOnDemand(n.Node, job):
+		if restoresOnDemand(n.Node, job) {
 			least = inStore + own
 			all = least
 		}

@@ -56,7 +56,6 @@ func TestFirstSaveShowsWhetherARestoreWouldFit(t *testing.T) {
 		{pb.RestoreSupport_RESTORE_SUPPORT_COPY, 60, "[]"},
 		{pb.RestoreSupport_RESTORE_SUPPORT_COPY, 30, "[a restart would restore only the latest and the best saves, because all saves need 51Gi on node n-0, whose disk has 30Gi" + remedy + "]"},
 		{pb.RestoreSupport_RESTORE_SUPPORT_COPY, 10, "[a restart would fail, because it needs 19Gi on node n-0, whose disk has 10Gi" + remedy + "]"},
-		{pb.RestoreSupport_RESTORE_SUPPORT_UNSPECIFIED, 60, "[a restart would fail, because it needs 96Gi on node n-0, whose disk has 60Gi" + remedy + "]"},
 	} {
 		if got := fmt.Sprint(warningsAfterFirstSave(t, c.support, c.diskGiB)); got != c.want {
 			t.Errorf("CheckpointWarnings() with %s and %d GiB = %s, want %s", c.support, c.diskGiB, got, c.want)

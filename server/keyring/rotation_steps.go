@@ -1,6 +1,7 @@
 package keyring
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"time"
@@ -130,7 +131,7 @@ func rotationBlockers(kind pb.KeyKind, servers []ServerKeyStatus, nodes iter.Seq
 		}
 	}
 	for n := range nodes {
-		if n.State != pb.NodeState_NODE_STATE_READY && kind == pb.KeyKind_KEY_KIND_AUTHORITY || isLegacyAgent(n) {
+		if n.State != pb.NodeState_NODE_STATE_READY && kind == pb.KeyKind_KEY_KIND_AUTHORITY {
 			out = append(out, pendingNodeEntry(n, ""))
 		}
 	}
@@ -142,15 +143,6 @@ func unreachableServerEntry(s ServerKeyStatus) *pb.MissingMember {
 }
 
 func pendingNodeEntry(n *pb.Node, reason string) *pb.MissingMember {
-	switch {
-	case isLegacyAgent(n):
-		reason = "the agent runs llmos " + n.Version + ", which does not support key rotation; upgrade the agent"
-	case reason == "":
-		reason = "the node is unreachable"
-	}
-	return &pb.MissingMember{Member: "node " + n.Name, Why: reason}
+	return &pb.MissingMember{Member: "node " + n.Name, Why: cmp.Or(reason, "the node is unreachable")}
 }
 
-// isLegacyAgent reports whether a node runs an agent from the first release. Such agents do not
-// report a hostname.
-func isLegacyAgent(n *pb.Node) bool { return n.Host == "" }

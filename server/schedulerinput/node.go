@@ -95,9 +95,6 @@ func NodeLabels(n *pb.Node) map[string]string {
 	if n.GetIsolatesQueues() {
 		labels[labelIsolatesQueues] = ""
 	}
-	if !n.GetCheckpointTrees() {
-		labels[labelNoCheckpointTrees] = ""
-	}
 	addReachabilityLabels(n, labels)
 	return labels
 }

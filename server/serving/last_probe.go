@@ -5,8 +5,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// maxProbeResultRunes limits a probe result. An agent of an earlier release can quote a whole
-// malformed response.
+// maxProbeResultRunes limits a probe result.
 const maxProbeResultRunes = 600
 
 // LastProbe returns the target and result of the probe that keeps a replica from being ready, or ""
