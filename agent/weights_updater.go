@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"llmos/agent/content"
 	"llmos/agent/reconcile"
 	"llmos/agent/taskenv"
 	"llmos/agent/weights"
@@ -26,8 +25,6 @@ const (
 	// The sync therefore starts syncDelayAfterLoad after the load, or maxSyncDelay after the staging.
 	syncDelayAfterLoad = 3 * time.Second
 	maxSyncDelay       = 30 * time.Second
-	// earlyFilesRetention is how long early files wait for their version, whose save may have failed.
-	earlyFilesRetention = 15 * time.Minute
 )
 
 // weightsUpdater stages and loads the weights of one task, in its own goroutine.
@@ -44,7 +41,6 @@ type weightsUpdater struct {
 	state         weights.State
 	persistStaged func() error // syncs the most recently staged version; nil if that is done
 	syncDue       <-chan time.Time
-	early         *content.EarlyFetch
 }
 
 // weightsEvent carries the state of a task's weights. If failure is set, the engine must not serve any more.
@@ -113,18 +109,13 @@ func (u *weightsUpdater) run(ctx context.Context) {
 	}
 	u.report("")
 	defer u.persist()
-	u.early = u.content.NewEarlyFetch()
-	defer u.early.Discard()
-	var retry, earlyExpiry <-chan time.Time
+	var retry <-chan time.Time
 	for failures := 0; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-u.changed:
 		case <-retry:
-		case <-earlyExpiry:
-			u.early.Discard()
-			continue
 		case <-u.syncDue:
 			if !u.persist() {
 				return
@@ -141,11 +132,8 @@ func (u *weightsUpdater) run(ctx context.Context) {
 			return
 		}
 		// A delta needs a complete base.
-		if (u.state.MustStage(desired.Next.GetVersion()) || len(desired.EarlyFilesSha256) > 0) && !u.persist() {
+		if u.state.MustStage(desired.Next.GetVersion()) && !u.persist() {
 			return
-		}
-		if u.early.Update(ctx, u.assignment, desired) {
-			earlyExpiry = time.After(earlyFilesRetention)
 		}
 		err := u.stage(ctx, desired)
 		if retry = nil; err != nil && ctx.Err() == nil {
@@ -187,8 +175,6 @@ func (u *weightsUpdater) stage(ctx context.Context, desired *pb.AssignedWeights)
 	if err := u.dir.RemoveExcept(u.state.Loaded); err != nil {
 		return err
 	}
-	u.early.Stop()
-	defer u.early.Discard()
 	stagingCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan error, 1)

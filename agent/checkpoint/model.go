@@ -89,8 +89,7 @@ type modelFinder struct {
 }
 
 // FindTreeModels returns the model of the save that a part is named after, and the final model that
-// followed the save. Either is nil if the part has none. If m has no chunk hashes yet, the results have no Sum,
-// and rival models count as equal.
+// followed the save. Either is nil if the part has none.
 func FindTreeModels(m *chunk.Manifest, x *savetree.Index, primary *savetree.Entry, patterns []string) (model, final *Model) {
 	f := modelFinder{manifest: m, root: savetree.StoredPath(""), patterns: patterns}
 	isNamed := len(patterns) > 0
@@ -302,9 +301,6 @@ func (f modelFinder) settingsFiles(c *modelCandidate) (files []int) {
 }
 
 func (f modelFinder) sum(files []int) []byte {
-	if !f.manifest.HasChunkHashes() {
-		return nil
-	}
 	h := sha256.New()
 	for _, file := range files {
 		sum := f.manifest.FileSum(file)

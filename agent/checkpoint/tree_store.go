@@ -20,8 +20,7 @@ type TreeCopier struct {
 	// Open opens a part that holds unchanged files, in any store of the node.
 	Open func(Digest) (*chunk.Content, error)
 	// Lost has the restored parts that the node has given up fetching.
-	Lost  map[Digest]bool
-	Early *chunk.EarlyFiles // can be nil
+	Lost map[Digest]bool
 }
 
 // ErrDamaged means that a restored file in the directory does not have the checkpoint's data. FilesToFetch
@@ -35,7 +34,6 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 	defer bases.close()
 	accepted := p.acceptedByPath()
 	src := chunk.TreeSource{Root: c.Dir.Root, OwnerUID: c.OwnerUID, Verify: func() error { return t.verifyUnchanged(c.Dir, p) }}
-	src.Early = c.Early
 	var entries, stored []savetree.Entry
 	for _, e := range p.Index.Entries {
 		it := accepted[e.Path]

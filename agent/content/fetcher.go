@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
@@ -21,7 +20,6 @@ import (
 const (
 	routeTimeout        = 10 * time.Second // time to wait for the leader to send a route
 	ticketRenewalMargin = time.Hour        // a new ticket is requested this long before expiry
-	maxAnnouncedTasks   = 16               // tasks whose early files fit in one report
 )
 
 // Fetcher fetches content from other nodes. It reports pending fetches to the leader, which
@@ -35,9 +33,8 @@ type Fetcher struct {
 
 	mu           sync.Mutex
 	pending      map[chunk.Digest]*pendingFetch
-	completed    [][]byte           // digests fetched since the last report
-	early        []*pb.EarlyWeights // announced since the last report, one for each task
-	reportedIdle bool               // the leader has been told that no fetch is pending
+	completed    [][]byte // digests fetched since the last report
+	reportedIdle bool     // the leader has been told that no fetch is pending
 }
 
 // pendingFetch is the state shared by all callers that are fetching the same content.
@@ -143,15 +140,6 @@ func (ft *Fetcher) unregisterFetch(d chunk.Digest, e *pendingFetch, completed bo
 	ft.notifyChanged()
 }
 
-// announce adds the early files of a task to the next report.
-func (ft *Fetcher) announce(early *pb.EarlyWeights) {
-	ft.mu.Lock()
-	defer ft.mu.Unlock()
-	ft.early = slices.DeleteFunc(ft.early, func(other *pb.EarlyWeights) bool { return other.TaskId == early.TaskId })
-	ft.early = append(ft.early[max(len(ft.early)-maxAnnouncedTasks+1, 0):], early)
-	ft.notifyChanged()
-}
-
 // notifyChanged triggers an immediate report to the leader. ft.mu must be held.
 func (ft *Fetcher) notifyChanged() {
 	ft.reportedIdle = false
@@ -252,8 +240,7 @@ func (ft *Fetcher) TransferReport() *pb.Transfers {
 	if ft.reportedIdle {
 		return nil
 	}
-	out := &pb.Transfers{WholeSha256: ft.completed, EarlyWeights: ft.early}
-	ft.early = nil
+	out := &pb.Transfers{WholeSha256: ft.completed}
 	ft.completed, ft.reportedIdle = nil, len(ft.pending) == 0
 	for d, e := range ft.pending {
 		p := running[d]

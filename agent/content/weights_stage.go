@@ -90,8 +90,7 @@ func (mgr *Manager) stageWeights(ctx context.Context, a *pb.Assignment, held *pb
 	}
 	defer os.RemoveAll(work)
 	in := &pb.AssignedInput{Path: "version", Name: fmt.Sprintf("version %d of the weights", held.Version.Number), Content: held.Content}
-	series := weightsSeries(a, held.GetContent().GetCheckpoint().GetArtifact())
-	staging := inputStaging{dir: work, uid: uid, gid: gid, scope: ownerScope(a), series: series, isUpdate: isUpdate}
+	staging := inputStaging{dir: work, uid: uid, gid: gid, scope: ownerScope(a), series: weightsSeries(a, held), isUpdate: isUpdate}
 	if err := mgr.stageInputWithRetry(ctx, in, staging); err != nil {
 		return err
 	}

@@ -14,7 +14,9 @@ import (
 // syncs it, and the servers learn of the node's copy only after the sync.
 
 // weightsSeries identifies the versions that may reuse each other's files.
-func weightsSeries(a *pb.Assignment, artifact string) string { return ownerScope(a) + "/" + artifact }
+func weightsSeries(a *pb.Assignment, held *pb.HeldWeights) string {
+	return ownerScope(a) + "/" + held.GetContent().GetCheckpoint().GetArtifact()
+}
 
 // StageNextWeights stages w.Next for a running task. The error is a *weights.InvalidError if the version
 // does not match the one with which the task has started. After a success, the caller must call persist
@@ -31,7 +33,7 @@ func (mgr *Manager) StageNextWeights(ctx context.Context, a *pb.Assignment, w *p
 	}
 	mgr.recoverDeltaBase(ctx, w.Target.GetContent())
 	isNew := !mgr.Store.Has(d)
-	release := mgr.Store.BeginUpdate(d, weightsSeries(a, w.Next.GetContent().GetCheckpoint().GetArtifact()))
+	release := mgr.Store.BeginUpdate(d, weightsSeries(a, w.Next))
 	err = mgr.stageWeights(ctx, a, w.Next, true, func(model fs.FS) error { return weights.Check(model, shapes) })
 	if err != nil {
 		release()

@@ -82,7 +82,6 @@ type agentTask struct {
 	sentServices  *pb.ServiceAccess // nil unless the job owns services
 	sentWarningMS int64             // value of Assignment.warning_at_ms last sent
 	sentWeights   weightSerials     // zero unless the task has weights
-	early         *earlyWeights     // files that the task may fetch before its next weights; can be nil
 
 	sentMerge mergePhase // phase of Assignment.output_merge last sent
 
@@ -321,7 +320,7 @@ func (c *Controller) sendChangedAssignments(s *session) int {
 		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
 			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) ||
-			k.early.isUnsent() || c.hasNewMergePhase(k, t) || c.checkPeerHosts(k, t) {
+			c.hasNewMergePhase(k, t) || c.checkPeerHosts(k, t) {
 			d.Assignments = append(d.Assignments, c.buildAssignment(s, t))
 		}
 	}
@@ -401,7 +400,6 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		k.sentServices = a.Services
 		if j.Replica != nil {
 			a.Weights, k.sentWeights = c.assignedWeights(t), c.taskWeightSerials(t)
-			k.assignEarlyWeights(a.Weights)
 		}
 		if owner := state.JobOwner(j); owner.Relation == state.Spare {
 			a.SpareOf = owner.JobID

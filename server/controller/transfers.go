@@ -78,9 +78,6 @@ func (c *Controller) handleTransfers(ev TransfersReceived) {
 		orders = append(orders, c.trackTransfer(s, t)...)
 	}
 	c.sendRoutes(orders)
-	for _, early := range ev.Transfers.GetEarlyWeights() {
-		c.forwardEarlyWeights(s.node, early)
-	}
 }
 
 // chainKey identifies a download for the FetchTracker. A node can relay only the files that it fetches,
@@ -105,11 +102,7 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []replication.Sou
 	if !mayFetch && t.RoundPart != 0 {
 		wanted, mayFetch = c.findRoundPart(s.node, t)
 	}
-	var early *earlyWeights
 	if !mayFetch {
-		early = c.findEarlyWeights(s, t.ContentSha256)
-	}
-	if !mayFetch && early == nil {
 		if t.TicketWanted {
 			c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: &pb.Route{ContentSha256: t.ContentSha256, Fault: &pb.Fault{
 				Kind: pb.ErrorKind_ERROR_KIND_UNAVAILABLE, Message: "the leader has not scheduled a transfer of this content to this node"}}})
@@ -118,9 +111,6 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []replication.Sou
 	}
 	digest := chainKey(t)
 	holders := c.planner.ReadyHolders(wanted, s.node)
-	if early != nil {
-		holders = []string{early.source}
-	}
 	orders := c.transfers.tracker.RecordFetch(replication.FetchReport{Node: s.node, Digest: digest, DoneBytes: t.DoneBytes, Rate: float64(t.Rate),
 		Sources: t.SourceIds, Failing: t.FailingIds}, holders)
 	if !t.TicketWanted || slices.ContainsFunc(orders, func(o replication.SourceAssignment) bool { return o.Node == s.node }) {
@@ -231,9 +221,6 @@ func (c *Controller) sendRoutes(orders []replication.SourceAssignment) {
 // transfer of digest, newest first. The bases are other steps of the same checkpoint rank, or other
 // versions of the same artifact.
 func (c *Controller) deltaBases(s *session, digest []byte) [][]byte {
-	if early := c.findEarlyWeights(s, digest); early != nil {
-		return [][]byte{early.base}
-	}
 	wanted, ok := c.findWantedContent(s, string(digest))
 	if !ok || taskconventions.IsRoundsArtifact(wanted.Artifact) { // the parts of rounds do not resemble each other
 		return nil

@@ -127,7 +127,6 @@ type addOperation struct {
 
 	tree   []TreeFile               // by entry; nil unless the content is a tree
 	linked map[int]fileVerification // the files that are links to an earlier tree, which were not read
-	early  *EarlyFiles              // can be nil
 }
 
 // treeFile returns the source of entry i of a tree. The result is zero for other content.
@@ -215,14 +214,9 @@ func (a *addOperation) copyFiles(ctx context.Context) ([]chunkHashes, error) {
 	isConcurrent := func(file int) bool { return isOnDisk(file) && m.isLargeFile(file) }
 	sums := make([][]chunkHashes, len(m.Entries))
 	var progressMu sync.Mutex
-	earlyNames := a.early.selectNames(m)
-	isEarly := func(file int) bool { return earlyNames[file] != "" }
-	err := m.forEachFile(ctx, isConcurrent, isEarly, func(file int) (err error) {
+	err := m.forEachFile(ctx, isConcurrent, func(file int) (err error) {
 		if isOnDisk(file) {
 			sums[file], err = a.copyFile(ctx, file)
-			if err == nil && isEarly(file) {
-				a.offerEarlyFile(ctx, file, earlyNames[file], sums[file])
-			}
 		} else {
 			sums[file], err = a.addTreeFile(ctx, file)
 		}

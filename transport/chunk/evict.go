@@ -76,7 +76,6 @@ func (s *Store) allocateOutsideStore(need int64, take func() error) error {
 func (s *Store) evictUntilFits(store, disk int64) error {
 	if free, _ := s.diskSpace(); disk+s.Reserve > free {
 		s.RemoveUnusedCopies()
-		s.evictEarlyFiles(false) // their links can keep the blocks of deleted checkpoints
 	}
 	for {
 		free, _ := s.diskSpace()
@@ -94,9 +93,6 @@ func (s *Store) evictUntilFits(store, disk int64) error {
 		}
 		if over <= 0 || over > evictable {
 			s.mu.Unlock()
-			if over > 0 && s.evictEarlyFiles(true) {
-				continue
-			}
 			if over > 0 {
 				return DetailedError{Kind: ErrNoSpace, Detail: fmt.Errorf("%d bytes are needed, which is %d bytes more than can be freed", disk, over-evictable)}
 			}

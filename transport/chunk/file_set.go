@@ -84,9 +84,6 @@ func (s *Store) sharedFilesOf(m *Manifest, files FileSet) sharedFiles {
 	if m.isSnapshot() && !s.InMemory {
 		return s.sharedSnapshotFiles(m, files)
 	}
-	if series := s.updateSeries(m.digest); series != "" && files == nil && !m.IsTree() {
-		return s.sharedEarlyFiles(m, series)
-	}
 	return s.sharedTreeFiles(m, files)
 }
 

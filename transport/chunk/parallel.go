@@ -122,25 +122,21 @@ func forEachParallel(ctx context.Context, n int, fn func(i int, buf []byte) erro
 }
 
 // forEachFile calls fn for each file of m. It processes the files that satisfy isConcurrent last, and
-// several at a time. Among those, it starts with the files that satisfy isUrgent, which may be nil.
-func (m *Manifest) forEachFile(ctx context.Context, isConcurrent, isUrgent func(file int) bool, fn func(file int) error) error {
-	var urgent, concurrent []int
+// several at a time.
+func (m *Manifest) forEachFile(ctx context.Context, isConcurrent func(file int) bool, fn func(file int) error) error {
+	var concurrent []int
 	for i, e := range m.Entries {
 		if e.Dir {
 			continue
 		}
-		switch {
-		case !isConcurrent(i):
-			if err := fn(i); err != nil {
-				return err
-			}
-		case isUrgent != nil && isUrgent(i):
-			urgent = append(urgent, i)
-		default:
+		if isConcurrent(i) {
 			concurrent = append(concurrent, i)
+			continue
+		}
+		if err := fn(i); err != nil {
+			return err
 		}
 	}
-	concurrent = append(urgent, concurrent...)
 	if len(concurrent) == 0 {
 		return nil
 	}

@@ -89,12 +89,12 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 	}
 	s.mu.Unlock()
 	isFetched := func(file int) bool { return wanted.Contains(file) && shared[file] == "" }
-	recycled, err := s.recycleFiles(m, isFetched)
+	recycled, err := s.recycleFiles(s.updateSeries(m.digest), m, isFetched)
 	defer os.RemoveAll(recycled.dir)
 	if err != nil {
 		return nil, err
 	}
-	needsSpace := func(file int) bool { return isFetched(file) && recycled.files[file] == "" }
+	needsSpace := func(file int) bool { return isFetched(file) && !recycled.files[file] }
 	var need int64
 	for file := range m.Entries {
 		if needsSpace(file) {

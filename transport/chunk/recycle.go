@@ -18,21 +18,15 @@ const (
 	retiredRetention = 15 * time.Minute
 )
 
-// recycledFiles holds the files of content that the store has evicted.
+// recycledFiles holds the files of content that the store has just evicted.
 type recycledFiles struct {
-	dir   string         // the caller must delete this directory; can be empty
-	files map[int]string // the path of the file for an entry of the new manifest
+	dir   string       // the caller must delete this directory
+	files map[int]bool // the entries of the new manifest that have a file in dir
 }
 
-// recycleFiles assigns the files of an idle version of m's series to the files of m that satisfy needsSpace, and
-// evicts that version. The result is empty if no version has such a file. The caller must hold s.spaceMu.
-func (s *Store) recycleFiles(m *Manifest, needsSpace func(file int) bool) (recycledFiles, error) {
-	series := s.updateSeries(m.digest)
-	for _, u := range s.earlyFilesOf(series) {
-		if files := matchUnusedFiles(u.spareDir, series, m, needsSpace); len(files) > 0 {
-			return recycledFiles{files: files}, nil
-		}
-	}
+// recycleFiles evicts an idle version of a series, and assigns its files to the files of m that satisfy
+// needsSpace. The result is empty if no version has such a file. The caller must hold s.spaceMu.
+func (s *Store) recycleFiles(series string, m *Manifest, needsSpace func(file int) bool) (recycledFiles, error) {
 	for _, o := range s.idleVersions(series) {
 		if len(matchUnusedFiles(s.contentDir(o.digest, true), series, m, needsSpace)) == 0 {
 			continue
@@ -46,11 +40,7 @@ func (s *Store) recycleFiles(m *Manifest, needsSpace func(file int) bool) (recyc
 			return recycledFiles{dir: dir}, err
 		}
 		// A task could link a file until the content was detached, so only this second result is final.
-		files := matchUnusedFiles(dir, series, m, needsSpace)
-		if s.keepSpareFiles(m.digest, dir) {
-			return recycledFiles{files: files}, nil
-		}
-		return recycledFiles{dir, files}, nil
+		return recycledFiles{dir, matchUnusedFiles(dir, series, m, needsSpace)}, nil
 	}
 	return recycledFiles{}, nil
 }
@@ -80,28 +70,21 @@ func (s *Store) detachIfIdle(o *contentRecord) string {
 	return s.detachLocked(o)
 }
 
-// matchUnusedFiles assigns the unused data files in dir to the files of m that have the same size.
-func matchUnusedFiles(dir, series string, m *Manifest, needsSpace func(file int) bool) map[int]string {
-	entries, _ := os.ReadDir(dir) // without the directory, the caller allocates new files
-	bySize := map[int64][]string{}
-	for _, e := range entries {
-		info, err := e.Info()
-		if err == nil && e.Name() != manifestFile && info.Size() >= minRecycledBytes && allocatedBytes(info) == info.Size() {
-			bySize[info.Size()] = append(bySize[info.Size()], filepath.Join(dir, e.Name()))
-		}
-	}
-	matches := map[int]string{}
+// matchUnusedFiles returns the unused data files in dir that have the position and the size of a file of m.
+func matchUnusedFiles(dir, series string, m *Manifest, needsSpace func(file int) bool) map[int]bool {
+	matches := map[int]bool{}
 	for i, e := range m.Entries {
 		hasHoles := m.fileDiskUsage(i) < e.Size // old bytes would remain in place of the zeros
-		if hasHoles || !needsSpace(i) {
+		if e.Size < minRecycledBytes || hasHoles || !needsSpace(i) {
 			continue
 		}
-		for matches[i] == "" && len(bySize[e.Size]) > 0 {
-			path := bySize[e.Size][0]
-			bySize[e.Size] = bySize[e.Size][1:]
-			if isUnusedFile(path, series) {
-				matches[i] = path
-			}
+		path := filepath.Join(dir, dataFileName(i))
+		info, err := os.Lstat(path)
+		if err != nil || allocatedBytes(info) != e.Size || info.Size() != e.Size {
+			continue
+		}
+		if isUnusedFile(path, series) {
+			matches[i] = true
 		}
 	}
 	return matches
@@ -109,7 +92,8 @@ func matchUnusedFiles(dir, series string, m *Manifest, needsSpace func(file int)
 
 // moveTo replaces the empty data files in dir with the recycled files.
 func (r recycledFiles) moveTo(dir string) error {
-	for file, path := range r.files {
+	for file := range r.files {
+		path := filepath.Join(r.dir, dataFileName(file))
 		if err := os.Chmod(path, filePerm); err != nil {
 			return err
 		}

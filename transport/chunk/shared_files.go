@@ -88,11 +88,10 @@ func (f sharedFiles) find() (shared map[int]string, err error) {
 }
 
 func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error {
-	var synced, unsynced []int // chunks
-	linked := map[int]bool{}
+	var linked []int
 	rejected := map[int]bool{}
 	err := shared(func(file int, from *Content, fromFile int) bool {
-		if linked[file] || c.HasChunk(c.manifest.chunksOf(file).From) {
+		if c.HasChunk(c.manifest.chunksOf(file).From) {
 			return false
 		}
 		if c.manifest.isSnapshot() && from.verifyFile(ctx, fromFile, c.store.snapshotTrustSince()) != nil {
@@ -102,31 +101,15 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		if _, err := from.checkFileSize(fromFile); err != nil {
 			return false
 		}
-		// Until an early file has a chunk, its fetch can replace the file. The link must therefore come after this copy.
-		isEarly := from.defersSync
-		var arrived bitmap
-		if isEarly {
-			from.mu.Lock()
-			arrived = slices.Clone(from.present)
-			from.mu.Unlock()
-		}
 		if replaceWithHardLink(from.root, dataFileName(fromFile), c.root, dataFileName(file)) != nil {
 			return false
 		}
-		linked[file] = true
-		if !isEarly { // the chunks of an early file count as fetched by c
-			c.inheritVerification(file, from, fromFile)
-		}
+		c.inheritVerification(file, from, fromFile)
 		// With the checksums, later reads of the file need not compute the chunks' hashes.
 		for r, other := c.manifest.chunksOf(file), from.manifest.chunksOf(fromFile).From; r.From < r.To; r.From, other = r.From+1, other+1 {
 			c.checksums.set(r.From, from.ChunkChecksum(other))
-			switch {
-			case !isEarly:
-				synced = append(synced, r.From)
-			case arrived.has(other):
-				unsynced = append(unsynced, r.From)
-			}
 		}
+		linked = append(linked, file)
 		return true
 	})
 	if err == nil {
@@ -134,11 +117,10 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		err = c.resetFiles(rejected) // undoes linkSnapshotFiles
 		c.syncMu.Unlock()
 	}
-	for n, i := range slices.Concat(unsynced, synced) {
-		if err != nil {
-			break
+	for _, file := range linked {
+		for r := c.manifest.chunksOf(file); r.From < r.To && err == nil; r.From++ {
+			err = c.markPresent(r.From, c.manifest.Chunk(r.From), false) // complete content has been synced
 		}
-		err = c.markPresent(i, c.manifest.Chunk(i), n < len(unsynced))
 	}
 	return err
 }

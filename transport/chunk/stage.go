@@ -137,7 +137,7 @@ func (o *stageOperation) stageAll(ctx context.Context) error {
 	}
 	// Links only verify their files, one file at a time on all cores.
 	isLargeCopy := func(file int) bool { return !o.link && o.Access != Shared && o.content.manifest.isLargeFile(file) }
-	err := o.content.manifest.forEachFile(ctx, isLargeCopy, nil, func(file int) error {
+	err := o.content.manifest.forEachFile(ctx, isLargeCopy, func(file int) error {
 		if !o.Files.Contains(file) || recycled[file] {
 			return nil
 		}

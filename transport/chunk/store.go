@@ -104,7 +104,7 @@ func (s *Store) loadObjects(dir string) error {
 		raw, err := hex.DecodeString(e.Name())
 		d, derr := DigestFromBytes(raw)
 		info, merr := os.Stat(filepath.Join(path, manifestFile))
-		if err != nil || derr != nil || merr != nil || s.objects[d] != nil || dir == partialDir && isEarlyFileDir(path, d) {
+		if err != nil || derr != nil || merr != nil || s.objects[d] != nil {
 			if err := removeAll(path); err != nil {
 				return err
 			}

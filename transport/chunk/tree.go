@@ -48,7 +48,6 @@ type TreeSource struct {
 	Verify   func() error // see Source.Verify
 	// The tree has a few hundred bytes, and may exceed the store's limits.
 	IgnoresLimits bool
-	Early         *EarlyFiles // can be nil
 }
 
 // TreeFileError names the file of a tree that could not be copied.
@@ -81,7 +80,7 @@ func (s *Store) AddTree(ctx context.Context, src TreeSource) (*Manifest, error) 
 		return nil, unsupportedSourceError("%v", err)
 	}
 	a := &addOperation{store: s, manifest: m, src: Source{Root: src.Root, OwnerUID: src.OwnerUID, Verify: src.Verify},
-		tree: make([]TreeFile, len(m.Entries)), linked: map[int]fileVerification{}, ignoresLimits: src.IgnoresLimits, early: src.Early}
+		tree: make([]TreeFile, len(m.Entries)), linked: map[int]fileVerification{}, ignoresLimits: src.IgnoresLimits}
 	for i := range m.Entries {
 		e := &m.Entries[i]
 		f := byPath[e.Path]

@@ -13,24 +13,17 @@ type pendingUpdate struct {
 	series  string
 	callers int
 	content *Content // keeps the unsynced chunks marked as present; nil until a fetch has begun
-	isEarly bool     // see BeginEarlyFile
-	// spareDir has the other files of the version that an early file has recycled. Store.spaceMu guards it.
-	spareDir string
 }
 
 // BeginUpdate announces that d is the next version of a series, such as the weights of a service. Until
 // release is called, a handle from OpenFilesForWrite overwrites the files of an unused earlier version,
 // and syncs nothing. StageFiles accepts the result, but Has reports false until Sync or release returns.
 func (s *Store) BeginUpdate(d Digest, series string) (release func()) {
-	return s.beginUpdate(d, series, false)
-}
-
-func (s *Store) beginUpdate(d Digest, series string, isEarly bool) (release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := s.updates[d]
 	if u == nil {
-		u = &pendingUpdate{series: series, isEarly: isEarly}
+		u = &pendingUpdate{series: series}
 		s.updates[d] = u
 	}
 	u.callers++
@@ -46,13 +39,7 @@ func (s *Store) releaseUpdate(d Digest, u *pendingUpdate) {
 	}
 	c := u.content
 	s.mu.Unlock()
-	switch {
-	case !isLast:
-	case u.isEarly:
-		s.spaceMu.Lock()
-		defer s.spaceMu.Unlock()
-		s.discardEarlyFile(u)
-	case c != nil:
+	if isLast && c != nil {
 		c.wrote.Store(true)
 		_ = c.Close() // a later fetch repeats the chunks that Close could not sync
 	}

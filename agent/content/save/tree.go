@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
-	"llmos/agent/content"
 	"llmos/agent/content/taskdir"
 	pb "llmos/proto/llmos/v1"
 )
@@ -23,7 +22,6 @@ const maxTreesPerScan = 64
 type treeRecorder struct {
 	*checkpoint.TreeTracker
 	assignment       *pb.Assignment
-	early            content.EarlyOffer
 	unpin            func() // releases the parts that hold the tracker's files
 	nextScan         time.Time
 	pacer            scanPacer

@@ -54,9 +54,6 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 		return err
 	}
 	copier.Lost = fetch.failed
-	if plan.Index.Leads && !sv.tree.InMemory {
-		copier.Early = sv.manager.OfferWeightsEarly(&sv.tree.early, sv.tree.assignment, plan)
-	}
 	ref, err := sv.addPart(func(store *checkpoint.Store) (*chunk.Manifest, error) {
 		return sv.tree.AddTree(sv.ctx, store, copier, plan)
 	}, func(m *chunk.Manifest) (checkpoint.Ref, error) {
@@ -68,7 +65,6 @@ func (sv *Saver) fetchAndStoreTree(dir checkpoint.TreeDir, plan *checkpoint.Tree
 		ref.FallbackLevel = plan.Level
 		return ref, err
 	})
-	sv.tree.early.EndSave(plan, err == nil)
 	if err != nil {
 		return err
 	}

@@ -3312,14 +3312,11 @@ func (x *PortForward) GetGuard() *GuardAccess {
 
 // AssignedWeights lists the weight versions of a replica's task. They change while the task runs.
 type AssignedWeights struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Target *HeldWeights           `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"` // The version that the task must start with, or load.
-	Next   *HeldWeights           `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`     // A version to fetch and check in advance, if any.
-	// Files that the next version will probably have. See EarlyWeights. Empty if next is set.
-	EarlyFilesSha256 [][]byte `protobuf:"bytes,3600,rep,name=early_files_sha256,json=earlyFilesSha256,proto3" json:"early_files_sha256,omitempty"`
-	EarlyArtifact    string   `protobuf:"bytes,3601,opt,name=early_artifact,json=earlyArtifact,proto3" json:"early_artifact,omitempty"` // The artifact to which that version will belong.
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Target        *HeldWeights           `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"` // The version that the task must start with, or load.
+	Next          *HeldWeights           `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`     // A version to fetch and check in advance, if any.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AssignedWeights) Reset() {
@@ -3364,20 +3361,6 @@ func (x *AssignedWeights) GetNext() *HeldWeights {
 		return x.Next
 	}
 	return nil
-}
-
-func (x *AssignedWeights) GetEarlyFilesSha256() [][]byte {
-	if x != nil {
-		return x.EarlyFilesSha256
-	}
-	return nil
-}
-
-func (x *AssignedWeights) GetEarlyArtifact() string {
-	if x != nil {
-		return x.EarlyArtifact
-	}
-	return ""
 }
 
 // HeldWeights is a weight version together with the nodes that store it.
@@ -5685,12 +5668,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\atargets\x18\x02 \x03(\tR\atargets\x12\x1e\n" +
 	"\n" +
 	"gateway_ca\x18\xfe\x1c \x01(\tR\tgatewayCa\x12,\n" +
-	"\x05guard\x18\xc4\x1d \x01(\v2\x15.llmos.v1.GuardAccessR\x05guard\"\xc2\x01\n" +
+	"\x05guard\x18\xc4\x1d \x01(\v2\x15.llmos.v1.GuardAccessR\x05guard\"{\n" +
 	"\x0fAssignedWeights\x12-\n" +
 	"\x06target\x18\x01 \x01(\v2\x15.llmos.v1.HeldWeightsR\x06target\x12)\n" +
-	"\x04next\x18\x02 \x01(\v2\x15.llmos.v1.HeldWeightsR\x04next\x12-\n" +
-	"\x12early_files_sha256\x18\x90\x1c \x03(\fR\x10earlyFilesSha256\x12&\n" +
-	"\x0eearly_artifact\x18\x91\x1c \x01(\tR\rearlyArtifact\"m\n" +
+	"\x04next\x18\x02 \x01(\v2\x15.llmos.v1.HeldWeightsR\x04nextJ\x06\b\x90\x1c\x10\x91\x1cJ\x06\b\x91\x1c\x10\x92\x1c\"m\n" +
 	"\vHeldWeights\x121\n" +
 	"\aversion\x18\x01 \x01(\v2\x17.llmos.v1.WeightVersionR\aversion\x12+\n" +
 	"\acontent\x18\x02 \x01(\v2\x11.llmos.v1.HoldingR\acontent\"\xb6\x01\n" +

@@ -374,9 +374,7 @@ type Transfers struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Transfers []*Transfer            `protobuf:"bytes,1,rep,name=transfers,proto3" json:"transfers,omitempty"`
 	// Digests of the transfers that completed successfully since the previous message.
-	WholeSha256 [][]byte `protobuf:"bytes,2,rep,name=whole_sha256,json=wholeSha256,proto3" json:"whole_sha256,omitempty"`
-	// The tasks that have stored another weights file since the previous message.
-	EarlyWeights  []*EarlyWeights `protobuf:"bytes,3600,rep,name=early_weights,json=earlyWeights,proto3" json:"early_weights,omitempty"`
+	WholeSha256   [][]byte `protobuf:"bytes,2,rep,name=whole_sha256,json=wholeSha256,proto3" json:"whole_sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -425,68 +423,6 @@ func (x *Transfers) GetWholeSha256() [][]byte {
 	return nil
 }
 
-func (x *Transfers) GetEarlyWeights() []*EarlyWeights {
-	if x != nil {
-		return x.EarlyWeights
-	}
-	return nil
-}
-
-// EarlyWeights lists the weights files that a node has stored of a checkpoint that is not complete yet. The replicas
-// that follow the job fetch the files in advance. Such files are only a cache, and the servers keep no record of them.
-type EarlyWeights struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	TaskId string                 `protobuf:"bytes,1,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"`
-	// Each digest names content with one file.
-	FilesSha256   [][]byte `protobuf:"bytes,2,rep,name=files_sha256,json=filesSha256,proto3" json:"files_sha256,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EarlyWeights) Reset() {
-	*x = EarlyWeights{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EarlyWeights) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EarlyWeights) ProtoMessage() {}
-
-func (x *EarlyWeights) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EarlyWeights.ProtoReflect.Descriptor instead.
-func (*EarlyWeights) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *EarlyWeights) GetTaskId() string {
-	if x != nil {
-		return x.TaskId
-	}
-	return ""
-}
-
-func (x *EarlyWeights) GetFilesSha256() [][]byte {
-	if x != nil {
-		return x.FilesSha256
-	}
-	return nil
-}
-
 // Transfer is the progress of a node's download of a piece of content.
 type Transfer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -525,7 +461,7 @@ type Transfer struct {
 
 func (x *Transfer) Reset() {
 	*x = Transfer{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[6]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +473,7 @@ func (x *Transfer) String() string {
 func (*Transfer) ProtoMessage() {}
 
 func (x *Transfer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[6]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +486,7 @@ func (x *Transfer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
 func (*Transfer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Transfer) GetContentSha256() []byte {
@@ -672,7 +608,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[7]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -684,7 +620,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[7]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -697,7 +633,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Route) GetContentSha256() []byte {
@@ -739,7 +675,7 @@ type RouteSource struct {
 
 func (x *RouteSource) Reset() {
 	*x = RouteSource{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[8]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +687,7 @@ func (x *RouteSource) String() string {
 func (*RouteSource) ProtoMessage() {}
 
 func (x *RouteSource) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[8]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +700,7 @@ func (x *RouteSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteSource.ProtoReflect.Descriptor instead.
 func (*RouteSource) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RouteSource) GetNodeId() string {
@@ -789,7 +725,7 @@ type ListTransfersRequest struct {
 
 func (x *ListTransfersRequest) Reset() {
 	*x = ListTransfersRequest{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[9]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -801,7 +737,7 @@ func (x *ListTransfersRequest) String() string {
 func (*ListTransfersRequest) ProtoMessage() {}
 
 func (x *ListTransfersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[9]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -814,7 +750,7 @@ func (x *ListTransfersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransfersRequest.ProtoReflect.Descriptor instead.
 func (*ListTransfersRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{8}
 }
 
 type ListTransfersResponse struct {
@@ -826,7 +762,7 @@ type ListTransfersResponse struct {
 
 func (x *ListTransfersResponse) Reset() {
 	*x = ListTransfersResponse{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[10]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -838,7 +774,7 @@ func (x *ListTransfersResponse) String() string {
 func (*ListTransfersResponse) ProtoMessage() {}
 
 func (x *ListTransfersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[10]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -851,7 +787,7 @@ func (x *ListTransfersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransfersResponse.ProtoReflect.Descriptor instead.
 func (*ListTransfersResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListTransfersResponse) GetTransfers() []*TransferView {
@@ -874,7 +810,7 @@ type TransferView struct {
 
 func (x *TransferView) Reset() {
 	*x = TransferView{}
-	mi := &file_llmos_v1_transfer_proto_msgTypes[11]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +822,7 @@ func (x *TransferView) String() string {
 func (*TransferView) ProtoMessage() {}
 
 func (x *TransferView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_transfer_proto_msgTypes[11]
+	mi := &file_llmos_v1_transfer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +835,7 @@ func (x *TransferView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferView.ProtoReflect.Descriptor instead.
 func (*TransferView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_transfer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferView) GetTransfer() *Transfer {
@@ -967,15 +903,10 @@ const file_llmos_v1_transfer_proto_rawDesc = "" +
 	"\x04base\x18\x02 \x01(\bR\x04base\x12\x1d\n" +
 	"\n" +
 	"stripe_ips\x18\x03 \x03(\tR\tstripeIps\x12!\n" +
-	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"\xba\x01\n" +
+	"\fcontrol_tags\x18\x04 \x01(\bR\vcontrolTags\"}\n" +
 	"\tTransfers\x128\n" +
 	"\ttransfers\x18\x01 \x03(\v2\x12.llmos.v1.TransferB\x06\x88\x99\x19\x80\xb5\x18R\ttransfers\x12.\n" +
-	"\fwhole_sha256\x18\x02 \x03(\fB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\vwholeSha256\x12C\n" +
-	"\rearly_weights\x18\x90\x1c \x03(\v2\x16.llmos.v1.EarlyWeightsB\x05\x88\x99\x19\x80 R\fearlyWeights\"]\n" +
-	"\fEarlyWeights\x12\x1e\n" +
-	"\atask_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12-\n" +
-	"\ffiles_sha256\x18\x02 \x03(\fB\n" +
-	"\x80\x99\x19\x80 \x88\x99\x19\x80 R\vfilesSha256\"\xff\x03\n" +
+	"\fwhole_sha256\x18\x02 \x03(\fB\v\x80\x99\x19\x80 \x88\x99\x19\x80\xb5\x18R\vwholeSha256J\x06\b\x90\x1c\x10\x91\x1c\"\xff\x03\n" +
 	"\bTransfer\x12,\n" +
 	"\x0econtent_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\rcontentSha256\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1d\n" +
@@ -1031,38 +962,36 @@ func file_llmos_v1_transfer_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_transfer_proto_rawDescData
 }
 
-var file_llmos_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_llmos_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_llmos_v1_transfer_proto_goTypes = []any{
 	(*Ticket)(nil),                // 0: llmos.v1.Ticket
 	(*SignedTicket)(nil),          // 1: llmos.v1.SignedTicket
 	(*BulkHello)(nil),             // 2: llmos.v1.BulkHello
 	(*BulkWelcome)(nil),           // 3: llmos.v1.BulkWelcome
 	(*Transfers)(nil),             // 4: llmos.v1.Transfers
-	(*EarlyWeights)(nil),          // 5: llmos.v1.EarlyWeights
-	(*Transfer)(nil),              // 6: llmos.v1.Transfer
-	(*Route)(nil),                 // 7: llmos.v1.Route
-	(*RouteSource)(nil),           // 8: llmos.v1.RouteSource
-	(*ListTransfersRequest)(nil),  // 9: llmos.v1.ListTransfersRequest
-	(*ListTransfersResponse)(nil), // 10: llmos.v1.ListTransfersResponse
-	(*TransferView)(nil),          // 11: llmos.v1.TransferView
-	(MemberRole)(0),               // 12: llmos.v1.MemberRole
-	(*Fault)(nil),                 // 13: llmos.v1.Fault
+	(*Transfer)(nil),              // 5: llmos.v1.Transfer
+	(*Route)(nil),                 // 6: llmos.v1.Route
+	(*RouteSource)(nil),           // 7: llmos.v1.RouteSource
+	(*ListTransfersRequest)(nil),  // 8: llmos.v1.ListTransfersRequest
+	(*ListTransfersResponse)(nil), // 9: llmos.v1.ListTransfersResponse
+	(*TransferView)(nil),          // 10: llmos.v1.TransferView
+	(MemberRole)(0),               // 11: llmos.v1.MemberRole
+	(*Fault)(nil),                 // 12: llmos.v1.Fault
 }
 var file_llmos_v1_transfer_proto_depIdxs = []int32{
-	12, // 0: llmos.v1.Ticket.role:type_name -> llmos.v1.MemberRole
+	11, // 0: llmos.v1.Ticket.role:type_name -> llmos.v1.MemberRole
 	1,  // 1: llmos.v1.BulkHello.ticket:type_name -> llmos.v1.SignedTicket
-	6,  // 2: llmos.v1.Transfers.transfers:type_name -> llmos.v1.Transfer
-	5,  // 3: llmos.v1.Transfers.early_weights:type_name -> llmos.v1.EarlyWeights
-	8,  // 4: llmos.v1.Route.sources:type_name -> llmos.v1.RouteSource
-	1,  // 5: llmos.v1.Route.ticket:type_name -> llmos.v1.SignedTicket
-	13, // 6: llmos.v1.Route.fault:type_name -> llmos.v1.Fault
-	11, // 7: llmos.v1.ListTransfersResponse.transfers:type_name -> llmos.v1.TransferView
-	6,  // 8: llmos.v1.TransferView.transfer:type_name -> llmos.v1.Transfer
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	5,  // 2: llmos.v1.Transfers.transfers:type_name -> llmos.v1.Transfer
+	7,  // 3: llmos.v1.Route.sources:type_name -> llmos.v1.RouteSource
+	1,  // 4: llmos.v1.Route.ticket:type_name -> llmos.v1.SignedTicket
+	12, // 5: llmos.v1.Route.fault:type_name -> llmos.v1.Fault
+	10, // 6: llmos.v1.ListTransfersResponse.transfers:type_name -> llmos.v1.TransferView
+	5,  // 7: llmos.v1.TransferView.transfer:type_name -> llmos.v1.Transfer
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_transfer_proto_init() }
@@ -1078,7 +1007,7 @@ func file_llmos_v1_transfer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_transfer_proto_rawDesc), len(file_llmos_v1_transfer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -238,14 +238,6 @@ func (a *Agent) completeAssignment(assignment *pb.Assignment) {
 	}
 }
 
-// AnnounceEarlyWeights tells the leader about a weights file of a task's next checkpoint, if the agent has a session.
-func (a *Agent) AnnounceEarlyWeights(taskID string, digest []byte) {
-	if s := a.session(); s != nil {
-		report := &pb.Transfers{EarlyWeights: []*pb.EarlyWeights{{TaskId: taskID, FilesSha256: [][]byte{digest}}}}
-		s.toLeader = append(s.toLeader, controller.TransfersReceived{NodeID: a.nodeID, Session: s.id, Transfers: report})
-	}
-}
-
 func attemptName(job string, epoch uint64) string { return fmt.Sprint(job, "/", epoch) }
 
 func (a *Agent) handleGangList(encoded *pb.EncodedGangList) {

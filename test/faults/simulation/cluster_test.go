@@ -46,7 +46,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
 		"volume-saved", "volume-repaired", "volume-torn", "damage-volume",
 		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot", "damage-part",
-		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS", "site-missed-6-rounds", "early-weights"}
+		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS", "site-missed-6-rounds"}
 	for _, fault := range faultKinds {
 		kinds = append(kinds, fault.name)
 	}

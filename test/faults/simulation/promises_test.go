@@ -28,7 +28,6 @@ type promises struct {
 	shellFiles  map[string]content // what each shell has stored last, by job ID
 	lost        map[string]bool    // digests of the content whose last copy a fault has destroyed
 	undelivered map[string]bool    // IDs of the finished jobs about which ada has not heard
-	followed    map[[2]string]bool // the IDs of a service and of a job that any of its revisions has followed
 
 	versionDigests map[string]string // by NAME@VERSION, including the deleted versions
 
@@ -56,14 +55,11 @@ func newPromises(c *cluster) *promises {
 	return &promises{c: c, updates: updateLosses{accepted: map[string]bool{}},
 		ranked: rankedJobs{}, shellFiles: map[string]content{}, runInputs: map[string]content{}, lost: map[string]bool{}, undelivered: map[string]bool{},
 		exposed: map[string]bool{}, moves: replicaMoves{c: c, watched: map[string]*pb.Job{}}, hooks: newHookLimits(c),
-		followed: map[[2]string]bool{}, versionDigests: map[string]string{}}
+		versionDigests: map[string]string{}}
 }
 
 func (p *promises) checkEntry(before *state.State, commands []*pb.Command, results []*pb.Result) {
 	c := p.c
-	for service := range c.State().Services() {
-		p.followed[[2]string{service.Id, service.Spec.Service.GetWeights().GetJob()}] = true
-	}
 	for i, command := range commands {
 		name := string(command.ProtoReflect().WhichOneof(commandOneof).Name())
 		if results[i].Fault == nil {

@@ -48,9 +48,7 @@ type task struct {
 	answersAt time.Duration
 	answers   bool
 	weights   weights.State
-	// hasSeenEarlyFile limits the log to one line for each task.
-	hasSeenEarlyFile bool
-	staged           content
+	staged    content
 }
 
 func (t *task) id() string { return t.Assignment.Task.Id }
@@ -203,7 +201,6 @@ func (t *task) serve() {
 		t.markChanged()
 	}
 	assigned := t.n.agent.Assigned[t.id()].GetWeights()
-	t.checkEarlyWeights(assigned)
 	switch {
 	case assigned == nil || !c.HappensAboutEvery(time.Second):
 	case t.weights.MustLoad(assigned.Target.Version):
@@ -219,21 +216,6 @@ func (t *task) serve() {
 		t.staged = c.labelOf(assigned.Next.Content)
 		t.weights.Staged = assigned.Next.Version.Serial
 		t.markChanged()
-	}
-}
-
-// checkEarlyWeights requires that a replica gets early files only from the job that it follows, and only while it is idle.
-func (t *task) checkEarlyWeights(assigned *pb.AssignedWeights) {
-	c := t.n.c
-	for _, digest := range assigned.GetEarlyFilesSha256() {
-		producer := c.labels[string(digest)].producer
-		if job := t.job(); job != nil && !c.promises.followed[[2]string{job.Parent, producer}] || assigned.Next != nil {
-			c.Failf("%s must fetch an early file of %s; its weights are %v", t.id(), producer, assigned)
-		}
-		if !t.hasSeenEarlyFile {
-			t.hasSeenEarlyFile = true
-			c.Logf("early-weights %s from %s", t.id(), producer)
-		}
 	}
 }
 
@@ -302,9 +284,6 @@ func (t *task) save() {
 	c := t.n.c
 	t.saves++
 	t.model = content{producer: t.id(), step: t.model.step + 1}
-	early := content{producer: a.Task.JobId, step: -t.model.step}
-	c.labels[string(early.digest())] = early
-	t.n.agent.AnnounceEarlyWeights(t.id(), early.digest())
 	saved := t.model
 	saved.isCheckpoint = true
 	c.labels[string(saved.digest())] = saved
