@@ -150,8 +150,9 @@ func (s *clusterService) RemoveArtifact(ctx context.Context, req *pb.RemoveArtif
 }
 
 // PreparePush picks the node to which the client should upload content. It prefers a node that
-// already stores the content, if the caller may read that content. Otherwise it uses rendezvous
-// hashing, as replica placement does, among the nodes with enough free disk space.
+// already stores the content, if the caller may read that content. An incremental push then prefers
+// a node with the artifact's newest version. Otherwise PreparePush uses rendezvous hashing, as replica
+// placement does, among the nodes with enough free disk space.
 func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushRequest) (*pb.PreparePushResponse, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -182,7 +183,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 	if !state.IsQueueWithin(queue, scope) {
 		queue = scope // the data belongs to another queue than the one in which the caller acts
 	}
-	if n := nodeWithNewestVersion(st, known, req); req.Incremental && n != nil && state.NodeAllowsQueue(n, queue) && s.hasDiskSpace(n, req.SizeBytes) {
+	if n := s.nodeWithNewestVersion(st, known, queue, req); req.Incremental && n != nil {
 		return &pb.PreparePushResponse{NodeId: n.Id, NodeName: n.Name}, nil
 	}
 	best, maxFreeBytes, rank := (*pb.Node)(nil), int64(0), uint64(0)
@@ -234,14 +235,14 @@ func uploadCandidates(st *state.State) []*pb.Node {
 	return inService
 }
 
-// nodeWithNewestVersion returns a ready, undrained node that stores the newest version of an
-// artifact, or nil. The artifact may be nil. The nodes are ranked as for new content, so a repeated
+// nodeWithNewestVersion returns a node that stores the newest version of an artifact and can accept req's
+// content for a queue, or nil. The artifact may be nil. The nodes are ranked as for new content, so a repeated
 // import returns to the node that downloaded the files and not to one that copied them.
-func nodeWithNewestVersion(st *state.State, a *pb.Artifact, req *pb.PreparePushRequest) (best *pb.Node) {
+func (s *clusterService) nodeWithNewestVersion(st *state.State, a *pb.Artifact, queue string, req *pb.PreparePushRequest) (best *pb.Node) {
 	for _, id := range st.ArtifactVersion(a.GetName(), a.GetNewest()).GetNodeIds() {
 		n := st.Node(id)
-		inService := n.GetState() == pb.NodeState_NODE_STATE_READY && n.Drain == nil
-		if !inService || slices.Contains(req.AvoidNodeIds, id) {
+		canAccept := state.IsNodeInService(n) && state.NodeAllowsQueue(n, queue) && s.hasDiskSpace(n, req.SizeBytes)
+		if !canAccept || slices.Contains(req.AvoidNodeIds, id) {
 			continue
 		}
 		if best == nil || rankUploadNode(req, n) > rankUploadNode(req, best) {

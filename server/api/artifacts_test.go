@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
@@ -65,4 +66,36 @@ func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 	checkErrorKind(t, "a pinned version", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
 	_, err = john.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref})
 	checkErrorKind(t, "another user's version", err, pb.ErrorKind_ERROR_KIND_DENIED)
+}
+
+func TestPushGoesToNodeWithNewestVersion(t *testing.T) {
+	r := newFakeCluster(t)
+	jane := pb.NewClusterServiceClient(r.dialAs(r.startServer("s-000000000001"), roleUser, "jane"))
+	ctx := testContext(t)
+	// The free space of a fake node is the length of its ID.
+	const small, large, other = "n-000000000001", "n-0000000000002", "n-0000000000003"
+	for _, id := range []string{small, large, other} {
+		r.registerNode(id, id, "127.0.0.1:1", 8)
+	}
+	for _, id := range []string{small, large} {
+		v := &pb.ArtifactVersion{Artifact: "corpus", ManifestSha256: make([]byte, 32), ContentName: "corpus", SizeBytes: 5, Files: 1}
+		publish := &pb.PublishArtifact{NodeId: id, User: "jane", Version: v}
+		r.mustApply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
+	}
+	checkNodes := func(size int, want ...string) {
+		t.Helper()
+		for i := range byte(16) {
+			digest := bytes.Repeat([]byte{i + 1}, 32)
+			req := &pb.PreparePushRequest{Name: "corpus", ManifestSha256: digest, SizeBytes: int64(size), Incremental: true}
+			to, err := jane.PreparePush(ctx, req)
+			if err != nil || !slices.Contains(want, to.NodeId) {
+				t.Fatalf("PreparePush() of %d bytes = %v, %v; want one of %v", size, to, err, want)
+			}
+		}
+	}
+	checkNodes(1, small, large)
+	checkNodes(len(large), large)
+	r.mustApply(&pb.Command{Op: &pb.Command_DrainNode{DrainNode: &pb.DrainNode{NodeId: large, Drain: &pb.Drain{}}}})
+	checkNodes(1, small)
+	checkNodes(len(large), other)
 }

@@ -65,7 +65,7 @@ func (p *Planner) planVersion(key stored.Key, now Time) *versionPlan {
 	hasEnough := targets.hasEnoughReplicas(v.NodeIds, wanted)
 	if !hasEnough && p.HasSource(v) && !v.Volume.GetDeferred() {
 		ref := versionRef(v)
-		search := targets.preferNodes(p.preferredHolders(v), targets.searchFrom(peerSeed(v)))
+		search := targets.preferNodes(p.preferredHolders(v), p.searchNearPrevious(v, targets))
 		if p.isOldResult(v, now.UnixMS) {
 			search = targets.withSpace(search, v.NodeIds, p.nodes.fetchers[key], v.SizeBytes)
 		}
@@ -92,7 +92,7 @@ func (p *Planner) planVersion(key stored.Key, now Time) *versionPlan {
 
 func versionRef(v *pb.ArtifactVersion) stored.Ref { return stored.FromWire(versionToWire(v)) }
 
-// preferredHolders returns the nodes that can store another copy of v with the smallest transfer.
+// preferredHolders returns the nodes that already have some or all of v, without a recorded copy.
 func (p *Planner) preferredHolders(v *pb.ArtifactVersion) []string {
 	// A fetch continues on its node.
 	ids := slices.Clone(p.nodes.fetchers[stored.VersionKey(v)])
@@ -107,16 +107,37 @@ func (p *Planner) preferredHolders(v *pb.ArtifactVersion) []string {
 			ids = append(ids, task.NodeId)
 		}
 	}
-	// A node with the previous version receives only the differences.
-	previous := p.st.ArtifactVersion(v.Artifact, v.Version-1)
-	if volume := p.st.Volume(taskconventions.VolumeOfArtifact(v.Artifact)); volume != nil {
-		previous = p.st.ArtifactVersion(v.Artifact, volume.PreviousVersion)
-	}
-	if previous != nil && (previous.JobId == v.JobId || peerSeed(previous) == peerSeed(v)) {
-		ids = append(ids, previous.NodeIds...)
-		ids = append(ids, p.nodes.fetchers[stored.VersionKey(previous)]...)
-	}
 	return ids
+}
+
+// searchNearPrevious prefers the targets that hold or fetch the previous version, because they receive only the
+// differences. The search probes the holders, so the copies of different artifacts spread over them.
+func (p *Planner) searchNearPrevious(v *pb.ArtifactVersion, targets replicaTargets) nodeSearch {
+	seed := peerSeed(v)
+	previous := p.previousVersion(v)
+	isRelated := previous != nil && (v.JobId == "" || previous.JobId == v.JobId || peerSeed(previous) == seed)
+	if !isRelated {
+		return targets.searchFrom(seed)
+	}
+	searchHolders := replicaTargets{ids: previous.NodeIds}.searchFrom(seed)
+	searchOthers := targets.preferNodes(p.nodes.fetchers[stored.VersionKey(previous)], targets.searchFrom(seed))
+	return func(fits func(id string) bool) string {
+		if id := searchHolders(func(id string) bool { return targets.contains(id) && fits(id) }); id != "" {
+			return id
+		}
+		return searchOthers(fits)
+	}
+}
+
+// previousVersion returns the existing version that precedes v, or nil.
+func (p *Planner) previousVersion(v *pb.ArtifactVersion) *pb.ArtifactVersion {
+	if volume := p.st.Volume(taskconventions.VolumeOfArtifact(v.Artifact)); volume != nil {
+		return p.st.ArtifactVersion(v.Artifact, volume.PreviousVersion)
+	}
+	for previous := range p.st.ArtifactVersionsBefore(v.Artifact, v.Version) {
+		return previous
+	}
+	return nil
 }
 
 // peerSeed returns a name that the versions with the same second node share. The runs of a sweep write

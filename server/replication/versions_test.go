@@ -56,6 +56,50 @@ func TestVersionsOfAnArtifactShareTheirSecondNode(t *testing.T) {
 	}
 }
 
+func TestPushedVersionIsCopiedToNodeWithPreviousVersion(t *testing.T) {
+	for name, test := range map[string]struct {
+		previousJob string
+		deleted     uint64 // versions between the previous and the new version
+		drained     string
+		holders     []string
+		want        string
+	}{
+		"after a push":          {holders: []string{"a1", "c1"}, want: "c1"},
+		"after a job's output":  {previousJob: "train-1", holders: []string{"a1", "d1"}, want: "d1"},
+		"after a deleted push":  {deleted: 1, holders: []string{"a1", "e1"}, want: "e1"},
+		"holder on one machine": {holders: []string{"a1", "a2", "f1"}, want: "f1"},
+		"drained holder":        {drained: "b1", holders: []string{"a1", "b1", "g1"}, want: "g1"},
+	} {
+		c := newTestCluster(t)
+		c.addRacks(50)
+		for _, id := range test.holders {
+			c.addNode(nodeOnMachine(id))
+		}
+		if test.drained != "" {
+			c.changeNode(test.drained, func(n *pb.Node) { n.Drain = &pb.Drain{} })
+		}
+		c.publish(&pb.ArtifactVersion{Artifact: "corpus", JobId: test.previousJob, NodeIds: test.holders})
+		c.edit(func(x *state.Txn) { x.PutArtifact(&pb.Artifact{Name: "corpus", Made: 1 + test.deleted}) })
+		c.publish(&pb.ArtifactVersion{Artifact: "corpus", NodeIds: []string{"a1"}})
+		c.plan()
+		if got := c.countFetches(); len(got) != 1 || got[test.want] != 1 {
+			t.Errorf("%s: the new version is fetched by %v, want %s", name, got, test.want)
+		}
+	}
+}
+
+func TestSuccessorsOfPopularVersionsAreSpread(t *testing.T) {
+	c := newTestCluster(t)
+	nodes := c.addRacks(50)
+	for i := range 100 {
+		name := fmt.Sprint("code-", i)
+		c.publish(&pb.ArtifactVersion{Artifact: name, NodeIds: nodes})
+		c.publish(&pb.ArtifactVersion{Artifact: name, NodeIds: []string{nodes[i%50]}})
+	}
+	c.plan()
+	checkMostFetches(t, c.countFetches(), 100, 10)
+}
+
 func TestOutputsOfManyJobsAreSpread(t *testing.T) {
 	for _, test := range []struct {
 		array    string

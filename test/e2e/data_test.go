@@ -230,3 +230,32 @@ func TestLinksCommandShowsNodeBandwidth(t *testing.T) {
 	wait.For(t, "bandwidth measurements in both directions", func() bool { return strings.Count(mustRun(t, c, "links"), "i") >= 2 })
 	t.Log(mustRun(t, c, "links"))
 }
+
+// TestNewVersionsStayOnNodesOfPreviousVersion pushes a changing directory to a cluster with more nodes than copies.
+func TestNewVersionsStayOnNodesOfPreviousVersion(t *testing.T) {
+	skipIfShort(t)
+	c := startCluster(t, 1, 5, "1xH100-80GB")
+	dir, _ := writeDataSet(t, "corpus", 1_500_000, 10)
+	var first []string
+	for i := range 6 {
+		if err := os.WriteFile(filepath.Join(dir, "edited"), []byte{byte(i)}, 0o644); err != nil {
+			t.Fatal(err)
+		}
+		mustRun(t, c, "data", "push", dir, "corpus")
+		var holders []string
+		wait.For(t, "the second copy", func() bool {
+			list, err := c.api().ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Name: "corpus"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			holders = list.Artifacts[0].Versions[0].NodeIds
+			return len(holders) >= 2
+		})
+		if first == nil {
+			first = holders
+		}
+		if !slices.Equal(holders, first) {
+			t.Fatalf("version %d is on the nodes %v, want %v", i+1, holders, first)
+		}
+	}
+}

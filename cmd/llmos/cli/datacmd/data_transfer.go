@@ -171,7 +171,8 @@ func SendLocalFiles(ctx context.Context, s *clibase.Session, path string, files 
 	req.ManifestSha256, req.Source = d[:], strings.ToValidUTF8(host+":"+path, "?")
 	isSnapshot := req.KeepMs > 0
 	err = clienttransfer.RetryTransient(ctx, func() error {
-		to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, Queue: req.Queue, ManifestSha256: d[:], SizeBytes: files.Manifest().DiskUsage(), Incremental: isSnapshot})
+		to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, Queue: req.Queue,
+			ManifestSha256: d[:], SizeBytes: files.Manifest().DiskUsage(), Incremental: true})
 		if err != nil {
 			return err
 		}
