@@ -159,7 +159,9 @@ func (p *treePlanner) choosePrimary(plan *TreePlan) *savetree.Entry {
 	var candidates []*savetree.Entry
 	for i := range plan.Index.Entries {
 		e := &plan.Index.Entries[i]
-		isState := e.Kind == savetree.Save || e.Kind == savetree.Side && e.Files[0].Mode.IsRegular() && !isHidden(e.Path) && !p.isPointerIn(plan, e)
+		isScratch := isHidden(e.Path) || savetree.HasTemporaryWord(path.Base(e.Path))
+		isSideFile := e.Kind == savetree.Side && e.Files[0].Mode.IsRegular() && !isScratch
+		isState := e.Kind == savetree.Save || isSideFile && !p.isPointerIn(plan, e)
 		if isState && !strings.HasSuffix(e.Path, ".metadata") {
 			candidates = append(candidates, e)
 		}

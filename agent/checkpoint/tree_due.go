@@ -1,7 +1,6 @@
 package checkpoint
 
 import (
-	"path"
 	"slices"
 	"time"
 
@@ -28,27 +27,43 @@ func (p *treePlanner) acceptEarlierChanges() {
 		finishedAt = max(finishedAt, p.obs.Leader.Saved.UnixNano())
 	}
 	for _, it := range p.items {
-		if p.ready[it] || p.held[it] || it.problem != "" || it.Kind == savetree.Log || it.isTemporary() {
+		if p.ready[it] || p.held[it] || it.problem != "" {
 			continue
 		}
 		switch {
 		case it.hasShrunk() && p.hasSuccessor(it.stored):
-		case max(it.lastChange(), it.lastDeletion()) > finishedAt || !p.isWholeBefore(it, latest) || !p.isClosed(it):
+		case max(it.lastChange(), it.lastDeletion()) > finishedAt || !p.isWholeBefore(it, latest) || !p.wasClosedBefore(it, finishedAt):
 			continue
 		}
 		if it.extends() {
 			it.Shard = it.stored.Shard
 		}
+		it.keepAsSideFileIfUnfinished()
 		p.ready[it] = true
 	}
+}
+
+// mayBeSideFile reports whether an entry can be stored as a side file. A save can if it has no step, and the task
+// has neither announced it nor finished an earlier version.
+func (it *treeItem) mayBeSideFile() bool {
+	if it.Kind != savetree.Save {
+		return it.Kind == savetree.Side
+	}
+	wasSave := it.stored != nil && it.stored.Kind == savetree.Save
+	return it.Step == savetree.NoStep && !wasSave && it.announcement == nil
 }
 
 // isWholeBefore reports whether a closed entry may be stored because a later save has finished. save is
 // nil if another rank has finished that save. The entry never replaces save as the primary entry.
 func (p *treePlanner) isWholeBefore(it, save *treeItem) bool {
-	switch size := it.nodes[0].id.Size; {
-	case it.Kind == savetree.Side:
-		return size == 0 || size > maxSnapshotBytes
+	switch {
+	case it.Kind != savetree.Save:
+		return p.isSideFileWholeBefore(it)
+	case it.mayBeSideFile() && it.looksUnfinished():
+		isShard := p.Rank > 0 && it.isDir() && !p.PerRank // another rank can finish the directory
+		return save != nil && it.Written <= save.Began && !isShard && !p.Announced[it.Path]
+	case it.isTemporary():
+		return false
 	case it.probe.Truncated:
 		return false
 	case it.extends():
@@ -58,6 +73,18 @@ func (p *treePlanner) isWholeBefore(it, save *treeItem) bool {
 	}
 	isMixed := it.probe.IncompleteReason != "" || it.probe.Overwriting
 	return !isMixed && !p.Announced[it.Path] && it.WrittenFiles > 0 && !it.isFarSmaller(p.expectedShape(it))
+}
+
+// isSideFileWholeBefore implements isWholeBefore for a side file or a log.
+func (p *treePlanner) isSideFileWholeBefore(it *treeItem) bool {
+	n := it.nodes[0]
+	if n.id.Mode.IsRegular() && it.text == nil && currentID(p.dir, n.path) != n.id { // the task is writing the file again
+		return false
+	}
+	// A crash closes the file that the task was writing.
+	hasCrashed := p.obs.Task != TaskRunning && p.obs.Task < TaskStopped
+	mayBeTorn := hasCrashed && n.id.Size > 0 && it.isCutShort()
+	return !mayBeTorn || it.stored == nil
 }
 
 // isInLatestSave reports whether the next attempt could need a stored entry to resume.
@@ -157,9 +184,8 @@ func (p *treePlanner) hasSideFileSettled(it *treeItem) bool {
 	if p.obs.Task == TaskRunning { // a task that keeps its state in small files may never pause
 		return p.newestSaveTime() == 0 && it.changed.Bytes > 0 && it.Written-it.Began >= int64(SettleDelay)
 	}
-	isWholeJSON := path.Ext(it.Path) == ".json"
 	isAsLarge := it.changed.Bytes > 0 && (it.stored == nil || it.changed.Bytes >= it.stored.WrittenBytes)
-	return isWholeJSON || p.precedesLeaderSave(it.Written) || isAsLarge && p.newestSaveTime() == 0 && !p.obs.HasMovedDir
+	return it.isWholeJSON() || p.precedesLeaderSave(it.Written) || isAsLarge && p.newestSaveTime() == 0 && !p.obs.HasMovedDir
 }
 
 // precedesLeaderSave reports whether a change is older than a save of the leading rank that this rank's

@@ -39,6 +39,24 @@ func (it *treeItem) isTemporary() bool {
 	return it.announcement == nil && (isHiddenState || savetree.HasTemporaryWord(name))
 }
 
+// looksUnfinished reports whether the name or the format of an entry suggests that the task has not finished it.
+func (it *treeItem) looksUnfinished() bool {
+	return it.isTemporary() || it.probe.IncompleteReason != "" || it.isCutShort()
+}
+
+// keepAsSideFileIfUnfinished makes an entry that looks unfinished a side file that belongs to no save. The
+// entry then replaces no save as the primary entry, and no later save waits for it.
+func (it *treeItem) keepAsSideFileIfUnfinished() {
+	if !it.mayBeSideFile() || !it.looksUnfinished() {
+		return
+	}
+	it.Kind = savetree.Side
+	it.Level = LevelOther
+	it.changed = Shape{}
+	it.WrittenFiles = 0
+	it.WrittenBytes = 0
+}
+
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") || strings.Contains(name, "/.") }
 
 // hasLived reports whether the task lived for the delay after the last change to an entry.
@@ -51,9 +69,23 @@ func (p *treePlanner) isClosed(it *treeItem) bool {
 	state := p.pendingFor(it.Path)
 	if p.obs.Task == TaskRunning && IsOpenForWriting(p.dir.Root, p.dir.join(it.Path)) {
 		state.seenOpen = it.fingerprint
+		state.closedAt = 0
 		return false
 	}
+	if state.closedAt == 0 && p.obs.Task == TaskRunning {
+		state.closedAt = p.obs.Now.UnixNano()
+	}
 	return state.seenOpen != it.fingerprint || p.obs.Task == TaskRunning && it.probe.Complete
+}
+
+// wasClosedBefore is like isClosed for an entry that precedes a save. An entry that a scan saw open counts
+// too if the task has finished the save since closing it, because no kill has then closed the entry.
+func (p *treePlanner) wasClosedBefore(it *treeItem, finishedAt int64) bool {
+	if p.isClosed(it) {
+		return true
+	}
+	closedAt := p.pendingFor(it.Path).closedAt
+	return closedAt != 0 && closedAt < finishedAt
 }
 
 // isSettled reports whether an entry is closed, and the task has exited in order or lived for the delay.
@@ -245,7 +277,7 @@ func (p *treePlanner) leaderHas(step int64) bool {
 	return slices.Contains(p.obs.Leader.KeptSteps, step)
 }
 
-// isSideFileWhole reports whether a side file can be stored as it is now.
+// isSideFileWhole reports whether a side file can be stored as it is now, without a later save.
 func (p *treePlanner) isSideFileWhole(it *treeItem) bool {
 	n := it.nodes[0]
 	switch {
@@ -253,10 +285,12 @@ func (p *treePlanner) isSideFileWhole(it *treeItem) bool {
 		return false
 	case !n.id.Mode.IsRegular(), it.renamed, p.obs.Task == TaskSucceeded:
 		return true
-	case it.text == nil && n.id.Size <= maxSnapshotBytes, it.isCutShort():
+	case it.text == nil && n.id.Size <= maxSnapshotBytes:
 		return false
+	case it.isCutShort():
+		return p.isClosed(it) && p.hasLived(it, shrunkSettleDelay)
 	case it.text == nil, n.id.Size == 0:
 		return p.isSettled(it, shortSettleDelay)
 	}
-	return it.isPointer || path.Ext(it.Path) == ".json" || p.isClosed(it)
+	return it.isPointer || it.isWholeJSON() || p.isClosed(it)
 }

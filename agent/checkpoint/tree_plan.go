@@ -1,9 +1,11 @@
 package checkpoint
 
 import (
+	"bytes"
 	"maps"
 	"path"
 	"slices"
+	"strconv"
 	"time"
 
 	"llmos/transport/savetree"
@@ -131,11 +133,14 @@ func (p *treePlanner) findFinished() {
 		switch {
 		case it.problem != "":
 		case it.Kind == savetree.Log:
-			p.ready[it] = !savetree.HasTemporaryWord(path.Base(it.Path))
+			p.ready[it] = isLogName(path.Base(it.Path)) || !it.isTemporary() // a temporary save grows as a log does
 		case it.Kind == savetree.Side:
-			p.ready[it] = p.isSideFileWhole(it)
+			if p.ready[it] = p.isSideFileWhole(it); p.ready[it] {
+				it.keepAsSideFileIfUnfinished()
+			}
 		case it.extends() && it.changed.Files == 0 && !it.isExplicit(): // files were deleted, or logs written
 			it.Shard = it.stored.Shard
+			it.keepAsSideFileIfUnfinished()
 			p.ready[it] = !it.hasShrunk() || p.mayRecordDeletion(it.stored, it.lastDeletion()) && p.isSettled(it, shortSettleDelay)
 		case p.isSaveFinished(it):
 			p.ready[it] = true
@@ -200,6 +205,9 @@ func (p *treePlanner) lacksCompanion(it *treeItem) bool {
 	for _, series := range p.dueCompanions(&it.Entry) {
 		isSave := p.lastEvent(series).IsSave
 		at := slices.IndexFunc(p.items, func(other *treeItem) bool {
+			if it.Step == savetree.NoStep && p.precedesLatestSave(&other.Entry) { // for example, a save that the task has abandoned
+				return false
+			}
 			// A new entry can continue a series in whose names no number looks like a step.
 			isNext := other.Series == series || other.stored == nil && other.Step == savetree.NoStep && withoutNumbers(other.Path) == withoutNumbers(series)
 			return isNext && (other.Step == it.Step || other.Step == savetree.NoStep || it.Step == savetree.NoStep) && other.changed.Files > 0
@@ -304,8 +312,7 @@ func (p *treePlanner) holdSideFiles() {
 		if it.Kind != savetree.Side || !p.ready[it] {
 			continue
 		}
-		text := pointerText(it.nodes[0], it.text)
-		namesOmitted := slices.ContainsFunc(omitted, func(save *treeItem) bool { return save.stored == nil && namesEntry(text, &save.Entry) })
+		namesOmitted := slices.ContainsFunc(omitted, func(save *treeItem) bool { return p.pointsToNew(it, save, newest) })
 		switch {
 		case namesOmitted, isHidden(it.Path) && it.Written > newest && p.obs.Task != TaskSucceeded:
 			p.ready[it] = false
@@ -316,6 +323,20 @@ func (p *treePlanner) holdSideFiles() {
 			p.ready[it] = false
 		}
 	}
+}
+
+// pointsToNew reports whether a side file would direct the next attempt to a save that has no stored version. A file
+// that precedes the newest finished save must be a pointer, because a configuration or a note can mention any name.
+func (p *treePlanner) pointsToNew(it, save *treeItem, newest int64) bool {
+	text := pointerText(it.nodes[0], it.text)
+	if save.stored != nil || !namesEntry(text, &save.Entry) {
+		return false
+	}
+	target := string(bytes.TrimSpace(text))
+	_, err := strconv.ParseInt(target, 10, 64)
+	isOnlyName := err == nil || path.Base(target) == path.Base(save.Path)
+	wasPointer := p.isPointer(&it.Entry, p.Files[it.Path].Text)
+	return it.Written > newest || isOnlyName || wasPointer
 }
 
 // resolveAnnouncements returns the announcements that are stored already or can never be stored.
@@ -349,11 +370,15 @@ func (p *treePlanner) isLatestAnnouncement(name string) bool {
 	return at.UnixNano() >= latest || at.IsZero()
 }
 
-// Reject omits the entry of a plan that contains the file name, until the entry changes. It returns
-// false if the file is not part of a change.
-func (t *TreeTracker) Reject(p *TreePlan, name, reason string) bool {
+// Reject omits the entry of a plan that contains the file name, until the entry changes. If the file is
+// unreadable, the next scan may omit only the file; see pruneUnreadable. Reject returns false if the file is
+// not part of a change.
+func (t *TreeTracker) Reject(p *TreePlan, name, reason string, isUnreadable bool) bool {
 	for _, it := range p.accepted {
 		if savetree.IsWithin(name, it.Path) {
+			if at := slices.IndexFunc(it.nodes, func(n *treeNode) bool { return n.path == name }); at > 0 && isUnreadable {
+				t.unreadable[name] = unreadableFile{it.nodes[at].id, reason}
+			}
 			state := t.pendingFor(it.Path)
 			state.rejected = it.fingerprint
 			state.reason = reason

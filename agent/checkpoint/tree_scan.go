@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -90,6 +91,8 @@ type treeItem struct {
 	probe    Entry // the result of inspecting a save
 	text     []byte
 	problem  string
+	// The files and directories of the entry that cannot be read. nodes lacks them.
+	unreadable []*treeNode
 	// The latest change to the permissions of a file whose data is unchanged, or 0.
 	modeChanged int64
 
@@ -130,10 +133,12 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 	textBytes := 0
 	for _, n := range t.partition(top, obs) {
 		s.noteContainer(n)
+		unreadable := t.pruneUnreadable(n)
 		if t.isUnchanged(n, obs) {
 			continue
 		}
 		it := t.describe(dir, n, obs)
+		it.unreadable = unreadable
 		t.keepAgeOfOldSave(s, it)
 		if textBytes += len(it.text); textBytes > maxScanTextBytes {
 			it.text = nil
@@ -402,7 +407,7 @@ func (t *TreeTracker) compareFiles(it *treeItem) {
 			it.rewrites = it.rewrites || wasStored || wasForeign
 		}
 		it.Files = append(it.Files, f)
-		if n.problem != "" && (it.Kind == savetree.Save || n.link == "") {
+		if n.problem != "" {
 			it.problem = n.problem
 		}
 		if !isLog {
@@ -494,6 +499,7 @@ func (t *TreeTracker) forgetMissing(s *TreeScan) {
 	maps.DeleteFunc(t.pending, func(name string, _ *pendingState) bool { return isGone(name) })
 	maps.DeleteFunc(t.Announced, func(name string, _ bool) bool { return isGone(name) || t.Dropped[name].Series != "" })
 	maps.DeleteFunc(t.Returned, func(name string, _ saveAge) bool { return !s.present[name] || t.storedEntry(name) != nil })
+	maps.DeleteFunc(t.unreadable, func(name string, _ unreadableFile) bool { return !s.present[name] })
 	maps.DeleteFunc(t.Logs, func(name string, _ bool) bool { return isGone(name) })
 }
 
@@ -560,9 +566,24 @@ func pointerText(n *treeNode, content []byte) []byte {
 	return content
 }
 
-// isCutShort reports whether the content of a side file shows that the file is not fully written.
+// isWholeJSON reports whether a side file is one JSON value, and so cannot be partly written.
+func (it *treeItem) isWholeJSON() bool {
+	return path.Ext(it.Path) == ".json" && isValidJSON(it.text)
+}
+
+// isCutShort reports whether a side file with the name of a JSON file ends before or within a value.
 func (it *treeItem) isCutShort() bool {
-	return path.Ext(it.Path) == ".json" && it.text != nil && !isValidJSON(it.text)
+	if path.Ext(it.Path) != ".json" || it.text == nil {
+		return false
+	}
+	text := nonFiniteRE().ReplaceAll(it.text, []byte("0"))
+	text = bytes.TrimRight(text, "-InfinityNaN") // the file can end within one of those words
+	values := json.NewDecoder(bytes.NewReader(text))
+	for count := 0; ; count++ {
+		if err := values.Decode(new(json.RawMessage)); err != nil {
+			return errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) && count == 0
+		}
+	}
 }
 
 func isValidJSON(text []byte) bool { return json.Valid(nonFiniteRE().ReplaceAll(text, []byte("0"))) }

@@ -20,6 +20,8 @@ type TreeTracker struct {
 	TreeOptions
 	trackerState
 	pending map[string]*pendingState // by entry path; lost when the agent restarts
+
+	unreadable map[string]unreadableFile // the files inside entries that a copy could not read; also lost
 }
 
 // TreeOptions describes the task of a TreeTracker.
@@ -121,6 +123,7 @@ type pendingState struct {
 	began    int64  // time of the first write that a scan saw
 	missing  int64  // when a scan first missed the entry; 0 if the entry exists
 	seenOpen string // the entry had this fingerprint while a file was open for writing
+	closedAt int64  // when a scan first saw the entry closed again; 0 while the entry is open
 	rejected string // the entry cannot be stored while it has this fingerprint
 	reason   string // why, if rejected is set
 	reported string // the skip reason that the user has seen
@@ -161,6 +164,7 @@ func (t *TreeTracker) makeMaps() {
 	t.Logs = map[string]bool{}
 	t.Born = map[string]uint32{}
 	t.pending = map[string]*pendingState{}
+	t.unreadable = map[string]unreadableFile{}
 }
 
 // Save writes the state that a restarted agent needs.

@@ -44,7 +44,7 @@ type treeNode struct {
 	written  int64 // see writeTime
 	changed  int64 // ctime
 	link     string
-	problem  string // why the node cannot be stored as part of a save
+	problem  string // why the node cannot be stored
 	children []*treeNode
 }
 
@@ -147,7 +147,7 @@ func (n *treeNode) setInfo(info fs.FileInfo) {
 }
 
 // resolveLink records the target of a link. A link to a file elsewhere in the working directory is
-// recorded as that file, because the next attempt may not have the file.
+// recorded as that file, because the next attempt may not have the file. Any other link is only its text.
 func (w *treeWalker) resolveLink(n *treeNode, info fs.FileInfo) fs.FileInfo {
 	n.link, _ = w.Root.Readlink(w.join(n.path)) // a link that has just vanished is found at the next scan
 	if path.IsAbs(n.link) && w.Locate != nil {
@@ -155,7 +155,7 @@ func (w *treeWalker) resolveLink(n *treeNode, info fs.FileInfo) fs.FileInfo {
 			n.link, _ = filepath.Rel(path.Dir(n.path), target)
 		}
 	}
-	if !path.IsAbs(n.link) && !savetree.IsWithin(path.Join(path.Dir(n.path), n.link), "..") {
+	if path.IsAbs(n.link) || !n.linksOutside() {
 		return info
 	}
 	target, err := w.Root.Stat(w.join(n.path))
@@ -163,11 +163,12 @@ func (w *treeWalker) resolveLink(n *treeNode, info fs.FileInfo) fs.FileInfo {
 		n.link = ""
 		return target
 	}
-	n.problem = n.path + " is a symbolic link that points outside the working directory"
-	if err == nil {
-		n.problem = n.path + " is a symbolic link to a directory outside the checkpoint directory"
-	}
 	return info
+}
+
+// linksOutside reports whether n is a link whose text leads out of the checkpoint directory.
+func (n *treeNode) linksOutside() bool {
+	return path.IsAbs(n.link) || savetree.IsWithin(path.Join(path.Dir(n.path), n.link), "..")
 }
 
 // partitioner divides a tree into entries. A directory is either one entry, or a container whose

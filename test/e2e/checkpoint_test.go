@@ -168,26 +168,28 @@ func TestTruncatedCheckpointFallsBackToOlderOne(t *testing.T) {
 	}
 }
 
-// TestCheckpointRejectsEscapingSymlink checks that a checkpoint with a symbolic link out of the
-// working directory is rejected with an event and is not stored. The next valid checkpoint must be
-// accepted.
-func TestCheckpointRejectsEscapingSymlink(t *testing.T) {
+// TestCheckpointDoesNotFollowEscapingSymlink checks that a save with a symbolic link out of the working
+// directory is stored without the data of the link's target.
+func TestCheckpointDoesNotFollowEscapingSymlink(t *testing.T) {
 	c := startCluster(t, 1, 1, "1xH100-80GB")
+	const targetBytes = 1 << 20
+	target := filepath.Join(t.TempDir(), "data")
+	if err := os.WriteFile(target, make([]byte, targetBytes), 0o644); err != nil {
+		t.Fatal(err)
+	}
 	spec := c.newTrainingSpec("train", 1, 1)
-	spec.Roles[0].Command = []string{"sh", "-c", `mkdir ckpt/.a && ln -s /etc/passwd ckpt/.a/model && mv ckpt/.a ckpt/step-1
-` + trainingScript}
+	save := "mkdir ckpt/.a && echo 1 >ckpt/.a/model && ln -s " + target + " ckpt/.a/data && mv ckpt/.a ckpt/step-1\n"
+	spec.Roles[0].Command = []string{"sh", "-c", save + trainingScript}
 	id := c.submit(spec)
-	c.WaitForJob(id, "an event about the symbolic link", func(v *pb.JobView) bool {
-		return hasEvent(v, "checkpoint.refused", "checkpoint step-1 of rank 0 was rejected: step-1/model is a symbolic link that points outside the working directory")
-	})
 	c.saveCheckpoint("train", id, 10, 1)
 	list, err := c.api().ListCheckpoints(c.Ctx, &pb.ListCheckpointsRequest{JobId: id})
-	if err != nil || len(list.Checkpoints) != 1 {
-		t.Errorf("ListCheckpoints() returned %v, %v; want 1 checkpoint", list, err)
+	if err != nil || len(list.Checkpoints) != 2 {
+		t.Fatalf("ListCheckpoints() returned %v, %v; want 2 checkpoints", list, err)
 	}
-	objects, err := os.ReadDir(filepath.Join(c.Agents[0].DataDir, "checkpoints", "objects"))
-	if err != nil || len(objects) != 1 {
-		t.Errorf("the agent stores the objects %v (error: %v), want 1 object", objects, err)
+	for _, saved := range list.Checkpoints {
+		if size := saved.Ranks[0].SizeBytes; saved.Step == 1 && size >= targetBytes {
+			t.Errorf("step 1 has %d bytes, want less than the %d of the link's target", size, targetBytes)
+		}
 	}
 }
 

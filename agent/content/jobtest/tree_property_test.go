@@ -114,6 +114,11 @@ func (r *oracleRun) writeSave(n int) {
 			r.killIn = killIn
 		}
 	}
+	if notes := r.style.Notes; notes != "" && n == 1 {
+		r.tasks[0].files.writeWholeFile(notes, oddSideFiles[notes])
+		r.oracle.writeWholeFile(notes, oddSideFiles[notes])
+		r.clock.now = r.clock.now.Add(fileOpDuration)
+	}
 	if r.style.DeleteFirst {
 		r.interleaveRankOperations(r.style.deletePhase(n), nil)
 	}
@@ -214,7 +219,7 @@ func (r *oracleRun) describeMismatch(got map[string]string, n int, final map[str
 			return fmt.Sprintf("save %d has the files %q, want %q", k, summarizeFiles(have), summarizeFiles(want))
 		}
 	}
-	// Only the pointer and the side file are left. They may still be those of an earlier save, unless the
+	// Only the pointer and the side files are left. They may still be those of an earlier save, unless the
 	// script has trained on; see the row "Changes after the last finished save".
 	candidates := []map[string]string{save.ended}
 	if save.ended == nil {
@@ -232,7 +237,7 @@ func (r *oracleRun) describeMismatch(got map[string]string, n int, final map[str
 	}
 	for name := range save.ended {
 		isSideFile := name == "position.json" || filepath.Dir(name) == filepath.Clean(r.style.Parent) && r.style.isNumbered() && slices.Contains([]string{"last", "latest"}, filepath.Base(name))
-		if _, found := got[name]; isSideFile && !found && r.settled > 0 {
+		if _, found := got[name]; (isSideFile || name == r.style.Notes) && !found && r.settled > 0 {
 			return name + " is missing"
 		}
 	}

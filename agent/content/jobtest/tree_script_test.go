@@ -3,6 +3,7 @@ package jobtest
 import (
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
@@ -39,9 +40,25 @@ type saverStyle struct {
 	Pointer     string // "", "file" or "link"
 	SideFile    bool
 	Log         bool
-	Rotation    int // the number of saves that the script keeps; 0 keeps all
+	Notes       string // a key of oddSideFiles that the script writes before its first save, or ""
+	OutsideLink string // the target of a link in each save that is a directory, or ""
+	Rotation    int    // the number of saves that the script keeps; 0 keeps all
 	DeleteFirst bool
 	KeepsBest   bool // the first save stays the best one
+}
+
+// oddSideFiles has the content of side files whose names or formats suggest that they are unfinished.
+var oddSideFiles = map[string]string{
+	"lines.json":       "{\"loss\": 2}\n{\"loss\": 1}\n",
+	"empty.json":       "",
+	"text.json":        "no value",
+	"cut.json":         `{"loss": [2, `,
+	"uv.lock":          "version = 1",
+	"partial_scores":   "0.5",
+	"eval_temp.jsonl":  "{}\n",
+	"settings.yaml~":   "rate: 1",
+	".statistics.data": "\x00",
+	"tmp/notes.txt":    "notes",
 }
 
 func drawSaverStyle(t *rapid.T) saverStyle {
@@ -53,6 +70,8 @@ func drawSaverStyle(t *rapid.T) saverStyle {
 		SideFile: rapid.Bool().Draw(t, "side file"),
 		Log:      rapid.Bool().Draw(t, "log"),
 	}
+	s.Notes = rapid.SampledFrom(append([]string{"", ""}, slices.Sorted(maps.Keys(oddSideFiles))...)).Draw(t, "notes")
+	s.OutsideLink = rapid.SampledFrom([]string{"", "", "/nonexistent/data", "../../../../../data"}).Draw(t, "outside link")
 	if !s.isNumbered() {
 		return s
 	}
@@ -162,6 +181,9 @@ func (s saverStyle) dataPhases(n, attempt int) []barrierPhase {
 			}
 		}
 		shards[rank] = ops
+	}
+	if s.OutsideLink != "" && slices.Contains([]string{layoutTrainer, layoutDCP, layoutMegatron}, s.Layout) {
+		shards[0] = slices.Insert(shards[0], 0, func(d *clockedDir) { d.link(s.OutsideLink, top+"/data") })
 	}
 	return []barrierPhase{shards, finish}
 }

@@ -29,13 +29,19 @@ func (sv *Saver) reportStoreError(plan *checkpoint.TreePlan, err error, ended bo
 	case errors.Is(err, checkpoint.ErrNoSpace) && !ended, errors.Is(err, errKeptFilesUnavailable):
 		r.retryAt = sv.manager.Now().Add(diskFullRetryDelay)
 		sv.manager.ReportRejected(sv.baseKey, name, err.Error())
-	case failed != "" && !errors.Is(err, checkpoint.ErrNoSpace) && r.Reject(plan, failed, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(path.Join(sv.scanDir, failed))):
+	case failed != "" && !errors.Is(err, checkpoint.ErrNoSpace) && sv.rejectFile(plan, failed, err):
 		return true
 	default:
 		r.retryAt = sv.manager.Now().Add(diskFullRetryDelay)
 		sv.manager.ReportRejected(sv.baseKey, name, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(path.Join(sv.scanDir, plan.Index.Primary)))
 	}
 	return false
+}
+
+// rejectFile tells the tracker that err has kept a file of a plan from being stored.
+func (sv *Saver) rejectFile(plan *checkpoint.TreePlan, name string, err error) bool {
+	reason := rejectionReason(err) + "; " + sv.retainUnstoredCheckpoint(path.Join(sv.scanDir, name))
+	return sv.tree.Reject(plan, name, reason, errors.Is(err, checkpoint.ErrRejected))
 }
 
 func (sv *Saver) reportSkippedSaves(decision *checkpoint.Decision) {

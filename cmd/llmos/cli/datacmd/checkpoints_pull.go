@@ -145,13 +145,13 @@ func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags
 		if err != nil {
 			return err
 		}
+		reportOmittedLinks(a, merged, top)
 		digest := view.Manifest.Digest()
 		return pullCheckpointContent(ctx, a, digest[:], view.Read, flags, dir, view.Manifest.Name())
 	}
 	leader := max(slices.IndexFunc(parts, func(p *pb.StoredPart) bool { return len(p.Tree.GetMembers()) > 0 }), 0)
 	merged := savetree.Merge(tree.Indexes, leader, parts[leader].Rank)
 	if flags.tree {
-		reportOmittedLinks(a, merged)
 		return pull(tree, merged, "", dest)
 	}
 	writers := slices.DeleteFunc(slices.Clone(parts), func(p *pb.StoredPart) bool {
@@ -173,9 +173,12 @@ func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags
 	return nil
 }
 
-// reportOmittedLinks lists the links that a download cannot represent as files.
-func reportOmittedLinks(a *clibase.App, merged *savetree.Index) {
+// reportOmittedLinks lists the links below top that a download cannot represent as files. An empty top is the whole tree.
+func reportOmittedLinks(a *clibase.App, merged *savetree.Index, top string) {
 	for _, f := range merged.OtherLinks() {
+		if top != "" && !savetree.IsWithin(f.Path, top) {
+			continue
+		}
 		a.Eprintf("the download omits the symbolic link %s, which points to %s\n", clibase.SanitizeLine(f.Path),
 			clibase.SanitizeLine(f.Link))
 	}
