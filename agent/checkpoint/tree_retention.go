@@ -43,6 +43,11 @@ func (p *treePlanner) applyRetention(plan *TreePlan) {
 	for _, e := range old {
 		named[e.Step] = named[e.Step] || isNamed(&e)
 	}
+	for _, e := range x.Entries {
+		if e.Kind == savetree.Save && e.Step != savetree.NoStep && p.isRotating(x, e.Series) {
+			named[e.Step] = true
+		}
+	}
 	for _, e := range old {
 		if !named[e.Step] && !p.isNeededByLeader(&e) {
 			p.drop(plan, e)

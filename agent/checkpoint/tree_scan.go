@@ -504,14 +504,20 @@ func (t *TreeTracker) forgetMissing(s *TreeScan) {
 }
 
 // markRotating records that the script deletes from a series itself. The dropped entries of that series
-// return to the tree.
+// return to the tree, each with the other entries of its save.
 func (t *TreeTracker) markRotating(series string) {
 	if t.InMemory || slices.Contains(t.Index.Rotating, series) || len(t.Index.Rotating) >= maxSeries {
 		return
 	}
 	t.Index.Rotating = append(slices.Clip(t.Index.Rotating), series)
+	steps := map[int64]bool{}
+	for _, dropped := range t.Dropped {
+		if dropped.Series == series && dropped.Step != savetree.NoStep {
+			steps[dropped.Step] = true
+		}
+	}
 	for name, dropped := range t.Dropped {
-		if dropped.Series == series {
+		if dropped.Series == series || steps[dropped.Step] {
 			t.undrop(name)
 		}
 	}

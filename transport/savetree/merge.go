@@ -71,7 +71,7 @@ func collectVersions(parts []*Index) map[string][]version {
 		for k := range p.Entries {
 			e := &p.Entries[k]
 			owner := finished.ownerOf(e)
-			if owner == nil || finished.isDropped(e, p) {
+			if owner == nil || finished.isDropped(e) {
 				continue
 			}
 			for _, f := range e.Files {
@@ -113,13 +113,13 @@ type saveID struct {
 	isRestored bool
 }
 
-// isDropped reports whether the entry e of a part belongs to a save of which another rank has dropped its
+// isDropped reports whether an entry belongs to a save of which another rank has dropped its
 // share. A save is kept whole or not at all.
-func (s finishedSaves) isDropped(e *Entry, part *Index) bool {
+func (s finishedSaves) isDropped(e *Entry) bool {
 	if e.Kind != Save || e.Series == e.Path || e.Renamed {
 		return false
 	}
-	return s.lacking[saveID{e.Step, e.Inherited}] || s.dropped[e.Step] && e.Rank != s.leader && !slices.Contains(part.Rotating, e.Series)
+	return s.lacking[saveID{e.Step, e.Inherited}] || s.dropped[e.Step] && e.Rank != s.leader
 }
 
 // leadingPart returns the position of the part whose retention rule applies. The lowest rank takes the lead
@@ -299,7 +299,7 @@ func mergeRemovals(parts []*Index, winners map[string]version) []Removal {
 	byPath, finished := map[string]Removal{}, listFinished(parts)
 	for _, p := range parts {
 		for i := range p.Entries {
-			if e := &p.Entries[i]; finished.isDropped(e, p) {
+			if e := &p.Entries[i]; finished.isDropped(e) {
 				byPath[e.Path] = Removal{Path: e.Path, Before: p.Recorded, Dropped: true, Step: e.Step}
 			}
 		}
