@@ -47,7 +47,7 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	old, bin := binariesOfBase(t, isPreviousRelease)
 	base := baseRelease(t)
 	t.Logf("upgrading from %s, state version %d", base.Commit, base.StateVersion)
-	// Disable Raft snapshots, so that the released and the current binary can both replay the
+	// Keep the whole Raft log, so that the released and the current binary can both replay the
 	// complete log at the end.
 	c := fixture.StartWithTimeout(t, rig.Config{Bin: old, Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",
 		CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--snapshot-threshold", "1000000"}}, upgradeTimeout)

@@ -142,6 +142,7 @@ func (c *Commands) serverConfig(o *serverFlags) (server.Config, error) {
 	}
 	if o.snapshotThreshold > 0 {
 		cfg.Timing.SnapshotThreshold = o.snapshotThreshold
+		cfg.Timing.TrailingLogs = max(cfg.Timing.TrailingLogs, o.snapshotThreshold) // the snapshot at a stop keeps the requested log
 	}
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.ClusterName = o.listen, o.advertise, o.name, o.clusterName
 	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, c.Version()
