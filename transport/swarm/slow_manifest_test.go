@@ -58,7 +58,7 @@ func TestLargeManifestArrivesOverSlowLink(t *testing.T) {
 		if err != nil || !bytes.Equal(got, upload.manifest) {
 			t.Errorf("downloadManifest() returned %d bytes and the error %v, want the whole manifest", len(got), err)
 		}
-		there.Close()
-		<-ended
+		_ = there.Close() // ends the upload
+		_ = <-ended
 	})
 }

@@ -260,7 +260,7 @@ func (cl *Client) Close() error {
 
 // clientHandshake runs the rank's side of the handshake.
 func clientHandshake(conn *net.UnixConn, secret []byte, rank uint32) error {
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	_ = conn.SetDeadline(time.Now().Add(handshakeTimeout)) // a closed connection fails at the write
 	defer conn.SetDeadline(time.Time{})
 	key, err := deriveHandshakeKey(secret)
 	if err != nil {
