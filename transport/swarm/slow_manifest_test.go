@@ -49,8 +49,11 @@ func TestLargeManifestArrivesOverSlowLink(t *testing.T) {
 		upload.limiter = rate.NewLimiter(chunk.MaxSize, maxFrameBytes)
 		here, there := net.Pipe()
 		upload.conn = &transport.BulkConn{Conn: here}
-		ended := make(chan error, 1)
-		go func() { ended <- upload.run(t.Context()) }()
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			_ = upload.run(t.Context()) // fails when the test closes the connection
+		}()
 
 		source := &sourceConn{conn: &transport.BulkConn{Conn: there}, reader: bufio.NewReader(there), grant: grant}
 		source.controlOut, source.controlIn = newControlStreams(source.conn)
@@ -59,6 +62,6 @@ func TestLargeManifestArrivesOverSlowLink(t *testing.T) {
 			t.Errorf("downloadManifest() returned %d bytes and the error %v, want the whole manifest", len(got), err)
 		}
 		_ = there.Close() // ends the upload
-		_ = <-ended
+		<-ended
 	})
 }
