@@ -72,10 +72,6 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if !a.txn.Supports(stateversion.Origins) {
 		next.Sandbox = nil
 	}
-	if len(next.Sandbox.GetTrustedQueues()) > 0 && !a.txn.Supports(stateversion.TeamDefaults) {
-		next.Sandbox = proto.CloneOf(next.Sandbox)
-		next.Sandbox.TrustedQueues = nil
-	}
 	if !a.txn.Supports(stateversion.RelayedReplicas) {
 		next.BehindNat = false
 	}

@@ -27,13 +27,10 @@ func (a *applier) localDataAtStateVersion(report *pb.LocalData) *pb.LocalData {
 	if data.Quarantined != nil {
 		data.Quarantined.Names = nil
 	}
-	data.DeletedFiles = nil
 	if !a.txn.Supports(stateversion.LastingResults) {
-		data.MissingDiskBytes = 0
-		data.SpareDiskBytes = 0
-		data.MergedIndex = 0
-		return data
+		return data // the previous release stores the newer fields as unknown fields
 	}
+	data.DeletedFiles = nil
 	for _, d := range report.DeletedFiles[:min(len(report.DeletedFiles), limits.DeletedFilesPerReport)] {
 		record := &pb.DeletedFiles{TaskId: truncateText(d.GetTaskId()), DeletedMs: d.GetDeletedMs(), Cause: truncateText(d.GetCause())}
 		data.DeletedFiles = append(data.DeletedFiles, record)

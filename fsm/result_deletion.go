@@ -139,6 +139,9 @@ func (a *applier) recordExpiredWrittenFiles(v *pb.ArtifactVersion) {
 // recordDeletedFiles records the deletions that a node reports for the first time. The event belongs to the
 // node if the task's job is archived.
 func (a *applier) recordDeletedFiles(old, n *pb.Node) {
+	if !a.txn.Supports(stateversion.LastingResults) {
+		return
+	}
 	for _, d := range n.LocalData.GetDeletedFiles() {
 		isSame := func(known *pb.DeletedFiles) bool { return known.TaskId == d.TaskId && known.DeletedMs == d.DeletedMs }
 		if slices.ContainsFunc(old.GetLocalData().GetDeletedFiles(), isSame) {

@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -98,5 +99,24 @@ func TestFieldsNewerThanStateVersionAreDetectedAndRemoved(t *testing.T) {
 	compat.ClearNewerFields(entry, 5)
 	if entry.Commands[0].GetStopJob().GetJobId() != "a-1" || entry.Commands[1].Op != nil {
 		t.Errorf("ClearNewerFields(entry, 5) left %v, want the StopJob command kept and the second command emptied", entry)
+	}
+}
+
+// TestNodeAtVersion10KeepsNestedFieldsOfNewerAgent covers a report that a leader of release 0.10.0 has relayed. That
+// release drops the unknown fields of the node itself, and stores those of nested messages.
+func TestNodeAtVersion10KeepsNestedFieldsOfNewerAgent(t *testing.T) {
+	k := newScenario(t)
+	k.runLine("init c-1 version=10")
+	node := &pb.Node{Id: "n-1", Name: "a", Addr: "a:1", BootId: "boot", CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 1, PortMax: 9}
+	node.OnlyDiskFull = true
+	node.Sandbox = &pb.NodeSandbox{TrustedQueues: []string{"red"}}
+	node.LocalData = &pb.LocalData{MissingDiskBytes: 1, SpareDiskBytes: 2, MergedIndex: 3, DeletedFiles: []*pb.DeletedFiles{{TaskId: "a"}}}
+	k.applyCommands([]*pb.Command{{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: proto.CloneOf(node)}}}})
+	stored := k.fsm.State().Node("n-1")
+	if stored.GetOnlyDiskFull() || !proto.Equal(stored.GetSandbox(), node.Sandbox) || !proto.Equal(stored.GetLocalData(), node.LocalData) {
+		t.Errorf("the stored node is %v, want the reported sandbox and local data without only_disk_full", stored)
+	}
+	if events := k.runLine("events"); strings.Contains(events, "deleted") {
+		t.Errorf("the events are %q, want no deletion before state version 11", events)
 	}
 }

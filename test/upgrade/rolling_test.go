@@ -72,8 +72,10 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 // upgrade raises the state version, the cluster must reject llmos upgrade finish until all servers
 // are upgraded.
 func (r *rollingUpgrade) upgradeAllProcesses() {
-	steps := append(append([]*rig.Process{}, r.c.Servers...), r.c.Agents...)
+	steps := append(append([]*rig.Process{}, r.c.Servers...), r.c.Agents[1:]...)
 	rand.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+	// One agent comes first, so that a released leader puts the agent's new fields into the log.
+	steps = append([]*rig.Process{r.c.Agents[0]}, steps...)
 	back := r.c.Servers[rand.IntN(len(r.c.Servers))]
 	left := len(r.c.Servers)
 	for _, p := range steps {

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -119,6 +120,9 @@ Run "llmos config get" to list the available settings.`,
 						return err
 					}
 				}
+				if err := omitUnsupportedOptOut(ctx, s, config); err != nil {
+					return err
+				}
 				resp, err := s.SetSchedulerConfig(ctx, &pb.SetSchedulerConfigRequest{Config: config})
 				if err != nil {
 					return err
@@ -150,4 +154,18 @@ func showConfigChanges(a *clibase.App, before, after *pb.SchedulerConfig) {
 	if !changed {
 		a.Printf("no changes\n")
 	}
+}
+
+// omitUnsupportedOptOut clears the opt-out of team isolation during an upgrade. A leader of the previous release
+// would put the field into the Raft log, and the servers of the two releases would store different records.
+func omitUnsupportedOptOut(ctx context.Context, s *clibase.Session, config *pb.SchedulerConfig) error {
+	if !config.MultiTeamOff {
+		return nil
+	}
+	status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
+	if err != nil {
+		return err
+	}
+	config.MultiTeamOff = status.StateVersion >= stateversion.TeamDefaults
+	return nil
 }
