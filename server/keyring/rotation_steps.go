@@ -145,4 +145,3 @@ func unreachableServerEntry(s ServerKeyStatus) *pb.MissingMember {
 func pendingNodeEntry(n *pb.Node, reason string) *pb.MissingMember {
 	return &pb.MissingMember{Member: "node " + n.Name, Why: cmp.Or(reason, "the node is unreachable")}
 }
-

@@ -7,7 +7,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
-	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -166,6 +165,7 @@ func omitUnsupportedOptOut(ctx context.Context, s *clibase.Session, config *pb.S
 	if err != nil {
 		return err
 	}
-	config.MultiTeamOff = status.StateVersion >= stateversion.TeamDefaults
+	const optOutStateVersion = 11
+	config.MultiTeamOff = status.StateVersion >= optOutStateVersion
 	return nil
 }
