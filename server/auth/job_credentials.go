@@ -60,17 +60,35 @@ func RedactJobEnv(ctx context.Context, v *pb.JobView) *pb.JobView {
 }
 
 func mayHaveCredentials(spec *pb.JobSpec) bool {
-	return slices.ContainsFunc(subjobs.Roles(spec), func(r *pb.RoleSpec) bool {
-		return len(r.Env) > 0 || !slices.Equal(r.Command, maskCommand(r.Command)) || !slices.Equal(r.Args, maskCommand(r.Args))
-	})
+	hasEnv := func(r *pb.RoleSpec) bool { return len(r.Env) > 0 }
+	hasCredential := func(command *[]string) bool { return !slices.Equal(*command, maskCommand(*command)) }
+	return slices.ContainsFunc(subjobs.Roles(spec), hasEnv) || slices.ContainsFunc(listCommands(spec), hasCredential)
+}
+
+// listCommands returns the fields of spec and of its inner jobs that hold commands or arguments.
+func listCommands(spec *pb.JobSpec) (commands []*[]string) {
+	for _, r := range spec.GetRoles() {
+		commands = append(commands, &r.Command, &r.Args)
+	}
+	service := spec.GetService()
+	for _, probe := range []*pb.Probe{service.GetStartup(), service.GetReadiness(), service.GetLiveness()} {
+		if probe != nil {
+			commands = append(commands, &probe.Command)
+		}
+	}
+	for _, inner := range subjobs.All(spec) {
+		commands = append(commands, listCommands(inner)...)
+	}
+	return commands
 }
 
 func withoutCredentials(spec *pb.JobSpec) *pb.JobSpec {
 	spec = proto.CloneOf(spec)
 	for _, r := range subjobs.Roles(spec) {
 		r.Env = nil
-		r.Command = maskCommand(r.Command)
-		r.Args = maskCommand(r.Args)
+	}
+	for _, command := range listCommands(spec) {
+		*command = maskCommand(*command)
 	}
 	return spec
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 func TestMaskCommandHidesOnlyCredentials(t *testing.T) {
@@ -30,6 +32,17 @@ func TestMaskCommandHidesOnlyCredentials(t *testing.T) {
 		}
 		if got := maskCommand(strings.Split(command, "|")); !slices.Equal(got, strings.Split(want, "|")) {
 			t.Errorf("maskCommand(%q) = %q, want %q", command, got, want)
+		}
+	}
+}
+
+func TestCredentialsInProbesAreHidden(t *testing.T) {
+	probe := &pb.Probe{Command: []string{"curl", "-H", "Authorization: Bearer sk-1"}}
+	service := &pb.JobSpec{Service: &pb.ServiceSpec{Liveness: probe}}
+	for _, spec := range []*pb.JobSpec{service, {Services: []*pb.JobSpec{service}}} {
+		got := withoutCredentials(spec).String()
+		if !mayHaveCredentials(spec) || strings.Contains(got, "sk-1") || !strings.Contains(got, hiddenValue) {
+			t.Errorf("withoutCredentials(%v) = %s, want the key hidden in the copy and kept in the original", spec, got)
 		}
 	}
 }
