@@ -53,6 +53,8 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 		CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--snapshot-threshold", "1000000"}}, upgradeTimeout)
 	r := &rollingUpgrade{t: t, ctx: c.Ctx, c: c, base: base, old: filepath.Join(old, "llmos"), current: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 	c.Bin = bin // upgrade the CLI first
+	// The new CLI knows a newer field for this setting, which must stay out of the released leader's log.
+	c.MustRun("config", "set", "security.multi_team=off", "scheduler.backfill=conservative")
 	r.load = startLoad(r)
 	finishVolumeWriter := r.startVolumeWriter()
 	r.upgradeAllProcesses()

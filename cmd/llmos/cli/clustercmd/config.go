@@ -119,7 +119,7 @@ Run "llmos config get" to list the available settings.`,
 						return err
 					}
 				}
-				if err := omitUnsupportedOptOut(ctx, s, config); err != nil {
+				if err := omitUnsupportedOptOut(ctx, a, s, config); err != nil {
 					return err
 				}
 				resp, err := s.SetSchedulerConfig(ctx, &pb.SetSchedulerConfigRequest{Config: config})
@@ -157,7 +157,7 @@ func showConfigChanges(a *clibase.App, before, after *pb.SchedulerConfig) {
 
 // omitUnsupportedOptOut clears the opt-out of team isolation during an upgrade. A leader of the previous release
 // would put the field into the Raft log, and the servers of the two releases would store different records.
-func omitUnsupportedOptOut(ctx context.Context, s *clibase.Session, config *pb.SchedulerConfig) error {
+func omitUnsupportedOptOut(ctx context.Context, a *clibase.App, s *clibase.Session, config *pb.SchedulerConfig) error {
 	if !config.MultiTeamOff {
 		return nil
 	}
@@ -166,6 +166,10 @@ func omitUnsupportedOptOut(ctx context.Context, s *clibase.Session, config *pb.S
 		return err
 	}
 	const optOutStateVersion = 11
-	config.MultiTeamOff = status.StateVersion >= optOutStateVersion
+	if status.StateVersion < optOutStateVersion {
+		config.MultiTeamOff = false
+		a.PrintWarnings([]string{"finishing the upgrade turns security.multi_team on if the cluster has several teams; " +
+			"to keep the setting off, repeat this command after llmos upgrade finish"})
+	}
 	return nil
 }
