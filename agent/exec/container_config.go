@@ -198,8 +198,8 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 	if spec.ShortDir != "" && spec.ShortDir != dir {
 		mounts = append(mounts, docker.BindMount(HomeDir(dir), HomeDir(spec.ShortDir), false))
 	}
-	if spec.HasStableWorkdir {
-		mounts = append(mounts, docker.BindMount(HomeDir(dir), StableWorkdir, false))
+	for _, m := range spec.stableDirs(dir) {
+		mounts = append(mounts, docker.BindMount(m.Source, m.Target, m.ReadOnly))
 	}
 	if spec.HasStableNCCLConf {
 		mounts = append(mounts, docker.BindMount(NCCLConf(dir), StableNCCLConf, true))

@@ -164,6 +164,7 @@ type Spec struct {
 	HasStableWorkdir bool     `json:"stable_workdir,omitempty"` // HomeDir is also mounted at StableWorkdir; requires an empty Workdir
 	InputWarnings    []string `json:"input_warnings,omitempty"` // written to the task's log at the start
 
+	HasStableInputs   bool `json:"stable_inputs,omitempty"`    // InputsDir is also mounted at StableInputsDir
 	HasStableNCCLConf bool `json:"stable_nccl_conf,omitempty"` // NCCLConf is also mounted at StableNCCLConf
 
 	Environment EnvironmentMount `json:"environment,omitzero"`

@@ -10,15 +10,17 @@ import (
 	"llmos/agent/taskfs"
 )
 
-// This file lets a task use its private directory under a path that is the same for all tasks.
-// See "Stable working directory" in DESIGN.md.
+// This file lets a task use its private directory and its inputs under paths that are the same for all tasks.
+// See "Stable paths" in DESIGN.md.
 
 const (
-	// StableTaskDir is the path at which a process with Spec.HasStableWorkdir finds its task directory.
+	// StableTaskDir is the path at which a process with stable paths finds its task directory.
 	// On the host, the path is an empty directory.
 	StableTaskDir = "/run/llmos/task"
 	// StableWorkdir is the path at which a task with Spec.HasStableWorkdir finds its HomeDir.
 	StableWorkdir = StableTaskDir + "/work"
+	// StableInputsDir is the path at which a task with Spec.HasStableInputs finds Spec.InputsDir.
+	StableInputsDir = StableTaskDir + "/inputs"
 	// StableNCCLConf is the path at which a task with Spec.HasStableNCCLConf finds its NCCLConf.
 	StableNCCLConf = StableTaskDir + "/nccl.conf"
 )
@@ -28,7 +30,7 @@ func NCCLConf(dir string) string { return filepath.Join(dir, filepath.Base(Stabl
 
 // hasStablePaths reports whether the task finds some of its files below StableTaskDir.
 func (spec Spec) hasStablePaths() bool {
-	return spec.HasStableWorkdir || spec.HasStableNCCLConf || spec.mountsVolumes()
+	return spec.HasStableWorkdir || spec.HasStableInputs || spec.HasStableNCCLConf || spec.mountsVolumes()
 }
 
 // CanMountStableWorkdir reports whether this host can give StableWorkdir to a task that runs without
@@ -48,11 +50,25 @@ func StartedWithStableWorkdir(dir string) (stable, found bool) {
 
 // StablePathToHost converts a path at or below StableWorkdir to the host path for the task in dir.
 // It returns any other path unchanged.
-func StablePathToHost(dir, path string) string {
-	if rest, ok := strings.CutPrefix(path, StableWorkdir); ok && (rest == "" || rest[0] == '/') {
-		return HomeDir(dir) + rest
+func StablePathToHost(dir, path string) string { return replaceDir(path, StableWorkdir, HomeDir(dir)) }
+
+// replaceDir replaces the prefix of a path that is at or below the directory from. It returns any other path unchanged.
+func replaceDir(path, from, to string) string {
+	if rest, ok := strings.CutPrefix(path, from); ok && (rest == "" || rest[0] == '/') {
+		return to + rest
 	}
 	return path
+}
+
+// stableDirs returns the directories that the task in dir finds below StableTaskDir, other than its volumes.
+func (spec Spec) stableDirs(dir string) (dirs []Mount) {
+	if spec.HasStableWorkdir {
+		dirs = append(dirs, Mount{Source: HomeDir(dir), Target: StableWorkdir})
+	}
+	if spec.HasStableInputs {
+		dirs = append(dirs, Mount{Source: spec.InputsDir, Target: StableInputsDir, ReadOnly: true})
+	}
+	return dirs
 }
 
 // defaultWorkdir returns the path under which the task in dir uses HomeDir as its working directory.
@@ -67,17 +83,21 @@ func (spec Spec) defaultWorkdir(dir string) string {
 // a path in the task's mount namespace. A script gets that path as its name, and often derives its
 // output directory from the name.
 func resolveCommand(files *taskfs.Dir, dir, workdir string, spec Spec) (processsetup.ResolvedCommand, *processsetup.CommandError) {
-	if !spec.HasStableWorkdir {
-		return processsetup.ResolveCommand(files, spec.Command[0], spec.Env, workdir, spec.NodeName)
+	stable := spec.stableDirs(dir)
+	toHost := func(path string) string {
+		for _, m := range stable {
+			path = replaceDir(path, m.Target, m.Source)
+		}
+		return path
 	}
 	searchPath := filepath.SplitList(processsetup.Getenv(spec.Env, "PATH"))
 	for i, entry := range searchPath {
-		searchPath[i] = StablePathToHost(dir, entry)
+		searchPath[i] = toHost(entry)
 	}
 	env := append(slices.Clip(spec.Env), "PATH="+strings.Join(searchPath, ":"))
-	found, err := processsetup.ResolveCommand(files, StablePathToHost(dir, spec.Command[0]), env, workdir, spec.NodeName)
-	if rel, relErr := filepath.Rel(workdir, found.Path); relErr == nil && filepath.IsLocal(rel) {
-		found.Path = filepath.Join(StableWorkdir, rel)
+	found, err := processsetup.ResolveCommand(files, toHost(spec.Command[0]), env, workdir, spec.NodeName)
+	for _, m := range stable {
+		found.Path = replaceDir(found.Path, m.Source, m.Target)
 	}
 	return found, err
 }

@@ -178,3 +178,22 @@ func TestContainerWithStableWorkdirKeepsImageDefaults(t *testing.T) {
 		}
 	})
 }
+
+func TestContainerHasReadOnlyStableInputs(t *testing.T) {
+	forEachRuntime(t, func(t *testing.T, e *testRuntime) {
+		d := newContainerDriver(t, e)
+		dir := newTaskDir(t, d)
+		inputs := filepath.Join(dir, "inputs")
+		if err := errors.Join(os.Mkdir(inputs, 0o755), os.WriteFile(inputs+"/file", []byte("stored\n"), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+		const script = "cd " + StableInputsDir + "; (echo changed >file) 2>/dev/null; cat file"
+		waitForTaskExit(t, startContainerTask(t, d, e, dir, script, func(s *Spec) {
+			s.InputsDir = inputs
+			s.HasStableInputs = true
+		}))
+		if got, want := readTaskLog(t, dir), "stored\n"; got != want {
+			t.Errorf("the task printed %q, want %q", got, want)
+		}
+	})
+}

@@ -10,8 +10,8 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// This file decides which tasks get a working directory whose path is the same in every attempt.
-// See "Stable checkpoint path" in DESIGN.md.
+// This file decides which tasks get a working directory and inputs whose paths are the same in every attempt.
+// See "Stable paths" in DESIGN.md.
 
 // ProbeWorkdirMount returns the value for Site.CanMountWorkdir. shortLinkDir is the result of
 // MakeShortLinkDir, which has verified that no other user can replace the mount point.
@@ -70,4 +70,17 @@ func (s Site) configureStableWorkdir(a *pb.Assignment, spec *exec.Spec) {
 	if i := slices.Index(spec.Env, "TMPDIR="+exec.TempDir(spec.ShortDir)); i >= 0 && spec.Image == "" {
 		spec.Env[i] = "TMPDIR=" + exec.TempDir(exec.StableTaskDir)
 	}
+}
+
+// ConfigureInputs gives a task the inputs in dir, which is the directory "inputs" of the task directory.
+// Code and environments move out of dir, so a task that has no other input needs no mount.
+func (s Site) ConfigureInputs(a *pb.Assignment, dir string, spec *exec.Spec) {
+	isData := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED }
+	spec.InputsDir = dir
+	spec.OwnedPaths = append(spec.OwnedPaths, dir)
+	spec.HasStableInputs = (s.CanMountWorkdir || RunsInContainer(a)) && slices.ContainsFunc(a.GetInputs(), isData)
+	if spec.HasStableInputs {
+		dir = exec.StableInputsDir
+	}
+	spec.Env = append(spec.Env, taskconventions.EnvInputs+"="+dir)
 }

@@ -58,8 +58,7 @@ func (rs *Restorer) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 		spec.OwnedPaths = append(spec.OwnedPaths, rs.manager.Task(a).ResumeDir())
 	}
 	if inputs != "" {
-		spec.Env = append(spec.Env, "LLMOS_INPUTS="+inputs)
-		spec.OwnedPaths, spec.InputsDir = append(spec.OwnedPaths, inputs), inputs
+		rs.manager.Site().ConfigureInputs(a, inputs, spec)
 	}
 	return nil
 }

@@ -73,7 +73,8 @@ func TestHubModelIsDownloadedOnceForAllNodesAndUsers(t *testing.T) {
 	l.runCLI("plan", "job.yaml").checkOutput(0, "would start now", "would download hf://acme/tiny@"+commit)
 	checkDownloadCounts(t, hub, nil)
 
-	l.writeProjectFiles("all.yaml", fmt.Sprintf("inputs: [hf://acme/tiny]\ncount: %d\nspread: node\ncommand: cat $LLMOS_INPUTS/tiny/model.safetensors; echo $LLMOS_INPUTS\n", agents))
+	const command = "command: cat $LLMOS_INPUTS/tiny/model.safetensors; realpath $LLMOS_TASK_DIR\n"
+	l.writeProjectFiles("all.yaml", fmt.Sprintf("inputs: [hf://acme/tiny]\ncount: %d\nspread: node\n", agents)+command)
 	results := make([]commandResult, 3)
 	var submissions sync.WaitGroup
 	for i := range results {

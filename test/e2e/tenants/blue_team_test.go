@@ -27,7 +27,8 @@ const blueScript = `set -e
 mkdir "$LLMOS_CHECKPOINT_DIR/.new"; echo "$VALUE" > "$LLMOS_CHECKPOINT_DIR/.new/file"; mv "$LLMOS_CHECKPOINT_DIR/.new" "$LLMOS_CHECKPOINT_DIR/step-1"
 for dir in "$HOME" "$TMPDIR" "$XDG_CACHE_HOME" "$LLMOS_JOB_DIR"; do echo "$VALUE" > "$dir/file"; done
 echo "dir home $HOME"; echo "dir tmp $TMPDIR"; echo "dir cache $XDG_CACHE_HOME"; echo "dir job $LLMOS_JOB_DIR"
-echo "dir secrets $LLMOS_SECRETS"; echo "dir input $LLMOS_INPUTS/corpus"; echo "dir checkpoint $LLMOS_CHECKPOINT_DIR/step-1"
+echo "dir secrets $LLMOS_SECRETS"; echo "dir input $(realpath "$LLMOS_TASK_DIR")/inputs/corpus"
+echo "dir checkpoint $LLMOS_CHECKPOINT_DIR/step-1"
 echo "@llmos step=1 $VALUE=1"; echo "$VALUE ready"; exec sleep 3600`
 
 // modelScript is a model server that logs and echoes each prompt.
