@@ -159,8 +159,10 @@ func (p *treePlanner) choosePrimary(plan *TreePlan) *savetree.Entry {
 	var candidates []*savetree.Entry
 	for i := range plan.Index.Entries {
 		e := &plan.Index.Entries[i]
-		isScratch := isHidden(e.Path) || savetree.HasTemporaryWord(path.Base(e.Path))
-		isSideFile := e.Kind == savetree.Side && e.Files[0].Mode.IsRegular() && !isScratch
+		isSideFile := e.Kind == savetree.Side && e.Files[0].Mode.IsRegular()
+		if isScratch(e) { // the part only adds files to the leading rank's save
+			isSideFile = e.Kind == savetree.Side && p.obs.Leader != nil && !p.PerRank
+		}
 		isState := e.Kind == savetree.Save || isSideFile && !p.isPointerIn(plan, e)
 		if isState && !strings.HasSuffix(e.Path, ".metadata") {
 			candidates = append(candidates, e)
@@ -181,6 +183,12 @@ func (p *treePlanner) choosePrimary(plan *TreePlan) *savetree.Entry {
 	return slices.MaxFunc(candidates, func(a, b *savetree.Entry) int {
 		return cmp.Or(compareBool(a.Announced, b.Announced), compareBool(auxiliaryRE().MatchString(b.Path), auxiliaryRE().MatchString(a.Path)), compareWritten(*a, *b))
 	})
+}
+
+// isScratch reports whether an entry has a hidden or temporary name, and is more than an empty directory.
+func isScratch(e *savetree.Entry) bool {
+	isEmptyDir := len(e.Files) == 1 && e.Files[0].Mode.IsDir()
+	return !isEmptyDir && (isHidden(e.Path) || savetree.HasTemporaryWord(path.Base(e.Path)))
 }
 
 // textOf returns the pointer text of a side file of the planned tree.

@@ -43,14 +43,14 @@ func (p *treePlanner) acceptEarlierChanges() {
 	}
 }
 
-// mayBeSideFile reports whether an entry can be stored as a side file. A save can if it has no step, and the task
-// has neither announced it nor finished an earlier version.
+// mayBeSideFile reports whether an entry can be stored as a side file. A save can if the task has neither
+// announced it nor finished an earlier version.
 func (it *treeItem) mayBeSideFile() bool {
 	if it.Kind != savetree.Save {
 		return it.Kind == savetree.Side
 	}
 	wasSave := it.stored != nil && it.stored.Kind == savetree.Save
-	return it.Step == savetree.NoStep && !wasSave && it.announcement == nil
+	return !wasSave && it.announcement == nil
 }
 
 // isWholeBefore reports whether a closed entry may be stored because a later save has finished. save is
@@ -60,11 +60,10 @@ func (p *treePlanner) isWholeBefore(it, save *treeItem) bool {
 	case it.Kind != savetree.Save:
 		return p.isSideFileWholeBefore(it)
 	case it.mayBeSideFile() && it.looksUnfinished():
-		isShard := p.Rank > 0 && it.isDir() && !p.PerRank // another rank can finish the directory
-		return save != nil && it.Written <= save.Began && !isShard && !p.Announced[it.Path]
-	case it.isTemporary():
-		return false
-	case it.probe.Truncated:
+		// A rank that saves can still be writing its shard of the leading rank's save.
+		isEarlier := save == nil && !p.HasOwnSave() || save != nil && it.Written <= save.Began
+		return isEarlier && !p.Announced[it.Path] && !p.isUnfinishedSave(it, save)
+	case it.isTemporary(), it.probe.Truncated:
 		return false
 	case it.extends():
 		return !p.isInLatestSave(it.stored) || p.hasSuccessor(it.stored)
@@ -73,6 +72,21 @@ func (p *treePlanner) isWholeBefore(it, save *treeItem) bool {
 	}
 	isMixed := it.probe.IncompleteReason != "" || it.probe.Overwriting
 	return !isMixed && !p.Announced[it.Path] && it.WrittenFiles > 0 && !it.isFarSmaller(p.expectedShape(it))
+}
+
+// isUnfinishedSave reports whether an entry that looks unfinished belongs to the job's saves. save is as for
+// isWholeBefore.
+func (p *treePlanner) isUnfinishedSave(it, save *treeItem) bool {
+	mayBeShard := p.Rank > 0 && it.isDir() && !p.PerRank // the leading rank can finish the directory
+	switch leader := p.obs.Leader; {
+	case it.Step == savetree.NoStep:
+		return mayBeShard && !it.isTemporary()
+	case mayBeShard && (leader == nil || leader.RestoredEntry || leader.Saved.UnixNano() < it.Written || p.leaderHas(it.Step)):
+		return true
+	case !it.isTemporary() && (save == nil || mayBeShard || it.Step == save.Step), save != nil && it.Series == save.Series:
+		return true
+	}
+	return slices.ContainsFunc(p.Index.Entries, func(e savetree.Entry) bool { return e.Kind == savetree.Save && e.Series == it.Series })
 }
 
 // isSideFileWholeBefore implements isWholeBefore for a side file or a log.
@@ -153,6 +167,8 @@ func (p *treePlanner) isTreeDue() bool {
 		case it.isNewSave(), it.isPointer && newest > 0 && p.Amendments <= maxAmendments:
 			return true
 		case it.hasShrunk() && p.blocker == nil && isRecording, it.modeChanged > 0 && p.blocker == nil && amends(it.modeChanged):
+			return true
+		case it.Kind == savetree.Side && isScratch(&it.Entry) && p.blocker == nil && p.precedesLeaderSave(it.Written):
 			return true
 		case it.Kind == savetree.Save || it.isDir() || isHidden(it.Path), it.extends() && it.changed.Files == 0:
 		case !p.hasSideFileSettled(it):

@@ -313,8 +313,9 @@ func (p *treePlanner) holdSideFiles() {
 			continue
 		}
 		namesOmitted := slices.ContainsFunc(omitted, func(save *treeItem) bool { return p.pointsToNew(it, save, newest) })
+		awaitsSave := it.Written > newest && !p.precedesLeaderSave(it.Written) && p.obs.Task != TaskSucceeded
 		switch {
-		case namesOmitted, isHidden(it.Path) && it.Written > newest && p.obs.Task != TaskSucceeded:
+		case namesOmitted, isHidden(it.Path) && awaitsSave:
 			p.ready[it] = false
 		case it.isPointer, p.blocker == nil:
 		case it.Step != savetree.NoStep && p.blocker.Step != savetree.NoStep:

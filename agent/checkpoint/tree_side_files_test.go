@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"llmos/test/harness/wait"
+	"llmos/transport/savetree"
 )
 
 // advanceFileClock makes the next write newer than everything before the call.
@@ -41,6 +42,7 @@ func TestFinishedSaveIncludesClosedFilesOfAnyNameAndContent(t *testing.T) {
 		"uv.lock": "a", "tmp_notes.txt": "a", "config.yaml~": "a", "eval_temp_0.7.jsonl": "{}", "partial.bin": "\x00data",
 		".mean.npy": "\x00data", "tmp/notes.txt": "a", ".cache/blob": "\x00", "empty.bin": "", "cut.zip": "PK\x03\x04\x00",
 		"best/training_args.bin": minimalTorchFile, "notes.txt": "ignore step-0 and its files",
+		"temp_1.npy": "\x00data", "tmp_2/data.bin": "\x00data", ".shard-7.bin": "\x00data", "download_9.zip": "PK\x03\x04\x00",
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newTrackedDir(t)
@@ -59,6 +61,38 @@ func TestFinishedSaveIncludesClosedFilesOfAnyNameAndContent(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestMergedTreeHasTemporaryEntriesOfOtherRanks(t *testing.T) {
+	for _, name := range []string{"tmp/data.bin", ".cache/blob", "temp_1/data.bin", "partial-77/data.bin", "temp_1.npy", ".notes"} {
+		for _, hasShard := range []bool{false, true} {
+			leader, other := newTrackedDir(t), newTrackedDir(t)
+			other.Rank = 1
+			other.Index.Rank = 1
+			other.InGang = true
+			other.writeFile(name, "\x00data")
+			want := []string{name}
+			if hasShard {
+				other.advanceFileClock()
+				other.writeFile("tmp-step-1/shard.pt", minimalTorchFile)
+				want = append(want, "step-1/shard.pt")
+			}
+			leader.finishSave("step-1")
+			leader.scanAfter(0)
+			obs := &Observation{Now: time.Now().Add(SettleDelay), Leader: &LeaderTree{KeptSteps: []int64{1}, Saved: time.Now()}}
+			scan, err := other.Scan(TreeDir{Root: other.root, Path: "out"}, obs)
+			other.failOnError(err)
+			if plan := other.Plan(scan).Tree; plan != nil {
+				other.Commit(plan, Digest{})
+			}
+			merged := savetree.Merge([]*savetree.Index{&leader.Index, &other.Index}, 0, 0).FilesByPath()
+			for _, name := range want {
+				if _, found := merged[name]; !found {
+					t.Errorf("the merged tree lacks %s; rank 1 has a shard: %v", name, hasShard)
+				}
+			}
+		}
 	}
 }
 

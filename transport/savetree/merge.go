@@ -173,18 +173,26 @@ func (s finishedSaves) ownerOf(e *Entry) *Entry {
 	if owner := s.byPath[e.Path]; owner != nil {
 		return owner
 	}
-	if IsTemporaryName(path.Base(e.Path)) { // the finishing rank renamed the directory on its own node
-		for _, final := range s.byStep[e.Step] {
-			if path.Dir(final.Path) == path.Dir(e.Path) && strings.Contains(path.Base(e.Path), path.Base(final.Path)) {
-				return final
-			}
+	for _, final := range s.byStep[e.Step] {
+		if isTemporaryNameOf(e.Path, final.Path) { // the finishing rank renamed the directory on its own node
+			return final
 		}
-		return nil
 	}
-	if s.series[e.Series] && !slices.ContainsFunc(s.byStep[e.Step], func(other *Entry) bool { return other.Series == e.Series }) {
-		return nil
+	if slices.ContainsFunc(s.byStep[e.Step], func(other *Entry) bool { return other.Series == e.Series }) {
+		return e
+	}
+	for series := range s.series { // unordered: tests for any match
+		if series == e.Series || isTemporaryNameOf(e.Series, series) {
+			return nil
+		}
 	}
 	return e
+}
+
+// isTemporaryNameOf reports whether name is a temporary form of the path final, as tmp-step-1 is of step-1.
+func isTemporaryNameOf(name, final string) bool {
+	base := path.Base(name)
+	return IsTemporaryName(base) && path.Dir(name) == path.Dir(final) && strings.Contains(base, path.Base(final))
 }
 
 // chooseVersion returns the version of a path that rank gets.
