@@ -69,6 +69,7 @@ func (t *TreeTracker) inheritTree(dir TreeDir, r Restored, nodes map[string]*tre
 	t.Index.Primary = r.Tree.Primary
 	t.Index.Started = r.Tree.Started
 	t.Index.Forgotten = r.Tree.Forgotten
+	t.Index.Parents = r.Tree.Parents
 	// A rank that has never deleted a save must keep following the leading rank's retention.
 	if t.Rank == 0 {
 		t.Index.Rotating = r.Tree.Rotating

@@ -56,6 +56,7 @@ func (p *treePlanner) buildTree() *TreePlan {
 	}
 	p.applyRetention(plan)
 	trimRemovals(&x)
+	x.Parents = x.SelectParents(slices.Concat(p.dirs, x.Parents))
 	p.describeSaves(plan)
 	p.describeRestoredSave(plan)
 	p.dateRestoredSaves(plan, p.obs)

@@ -71,6 +71,7 @@ type TreeScan struct {
 	obs     *Observation
 	items   []*treeItem     // the entries that are new or have changed
 	present map[string]bool // every path in the directory
+	dirs    []savetree.File // every subdirectory
 	// Directories that contain checkpoints, and that a tree of the working directory does not include.
 	Unselected []string
 	// The subdirectories into which the task may rename a save.
@@ -129,6 +130,9 @@ func (t *TreeTracker) Scan(dir TreeDir, obs *Observation) (*TreeScan, error) {
 	}
 	for _, n := range top.flatten(nil) {
 		s.present[n.path] = true
+		if n.isDir() && n != top {
+			s.dirs = append(s.dirs, n.toFile())
+		}
 	}
 	textBytes := 0
 	for _, n := range t.partition(top, obs) {
@@ -286,7 +290,7 @@ func (t *TreeTracker) isUnchanged(n *treeNode, obs *Observation) bool {
 			return !foreign || !n.isDir() && !id.hasSameData(n.id)
 		}
 		f, tracked := t.Files[n.path]
-		return !tracked || !n.isDir() && (!f.matches(n.id) || f.ID.Mode != n.id.Mode)
+		return !tracked || f.ID.Mode != n.id.Mode || !n.isDir() && !f.matches(n.id)
 	})
 }
 

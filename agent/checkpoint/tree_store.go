@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -63,6 +64,8 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 	p.Stored = new(*p.Index)
 	p.Stored.Entries = stored
 	p.Stored.Modes = listModeChanges(entries)
+	p.Stored.Parents = p.Stored.SelectParents(p.Index.Parents)
+	t.markHardLinks(p)
 	m, err := addWithIndex(ctx, s, src, p.Stored)
 	if err == nil && t.markDamagedFiles(m, p) {
 		s.Unpin(m.Digest())
@@ -70,6 +73,39 @@ func (t *TreeTracker) AddTree(ctx context.Context, s *Store, c TreeCopier, p *Tr
 		return nil, ErrDamaged
 	}
 	return m, err
+}
+
+// markHardLinks numbers the files that have several names in p.Stored. It compares whole IDs, because a
+// new file can have the inode number of a stored version.
+func (t *TreeTracker) markHardLinks(p *TreePlan) {
+	scanned := map[string]FileID{}
+	for _, it := range p.accepted {
+		for _, n := range it.nodes {
+			scanned[n.path] = n.id
+		}
+	}
+	first := map[FileID]*savetree.File{}
+	groups := 0
+	for _, e := range p.Stored.Entries {
+		for i := range e.Files {
+			f := &e.Files[i]
+			f.HardLink = 0
+			id := cmp.Or(scanned[f.Path], t.Files[f.Path].ID)
+			if !f.Mode.IsRegular() {
+				continue
+			}
+			other := first[id]
+			if other == nil {
+				first[id] = f
+				continue
+			}
+			if other.HardLink == 0 {
+				groups++
+				other.HardLink = groups
+			}
+			f.HardLink = other.HardLink
+		}
+	}
 }
 
 func listModeChanges(entries []savetree.Entry) (changes []savetree.ModeChange) {

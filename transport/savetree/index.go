@@ -1,7 +1,7 @@
 // Package savetree defines the stored form of a job's checkpoint directory.
 //
 // Each rank stores its directory as a part: chunk content that holds the regular files below FilesDir,
-// and an [Index] at IndexPath. The index has what a manifest cannot express: symbolic links, times,
+// and an [Index] at IndexPath. The index has what a manifest cannot express: links, directories, times,
 // deletions, and which files belong to one save. [Merge] combines the parts of a recovery point into
 // the directory that the ranks would have shared.
 //
@@ -64,6 +64,8 @@ type Index struct {
 
 	// Modes has the new permissions of restored files. Another rank's part may have those files.
 	Modes []ModeChange `json:"modes,omitempty"`
+	// Parents has the directories above the entries, sorted by path. An index of 0.10.0 or earlier has none.
+	Parents []File `json:"parents,omitempty"`
 }
 
 // ModeChange records that a rank has changed only the permissions of a restored file.
@@ -109,6 +111,8 @@ type File struct {
 	Modified  int64       `json:"modified"`
 	Changed   int64       `json:"changed"` // when the rank wrote or renamed the file
 	Inherited bool        `json:"inherited,omitempty"`
+	// The regular files of one part with the same nonzero HardLink are names of one file. The manifest has each name.
+	HardLink int `json:"hard_link,omitempty"`
 
 	ModeChanged int64 `json:"-"` // when the rank changed the permissions of a restored file; see Index.Modes
 
@@ -137,6 +141,25 @@ func IsWithin(name, dir string) bool {
 	return found && (rest == "" || rest[0] == '/')
 }
 
+// SelectParents returns the directories that are above an entry of the index, sorted by path. Of several
+// directories with one path, it returns the first.
+func (x *Index) SelectParents(dirs []File) (parents []File) {
+	isWanted := map[string]bool{}
+	for i := range x.Entries {
+		for dir := path.Dir(x.Entries[i].Path); dir != "." && !isWanted[dir]; dir = path.Dir(dir) {
+			isWanted[dir] = true
+		}
+	}
+	for _, dir := range dirs {
+		if isWanted[dir.Path] {
+			isWanted[dir.Path] = false
+			parents = append(parents, dir)
+		}
+	}
+	slices.SortFunc(parents, func(a, b File) int { return strings.Compare(a.Path, b.Path) })
+	return parents
+}
+
 // Encode returns the stored form of the index.
 func (x *Index) Encode() ([]byte, error) {
 	escaped := *x
@@ -147,6 +170,7 @@ func (x *Index) Encode() ([]byte, error) {
 	escaped.Removed = slices.Clone(x.Removed)
 	escaped.Rotating = slices.Clone(x.Rotating)
 	escaped.Modes = slices.Clone(x.Modes)
+	escaped.Parents = slices.Clone(x.Parents)
 	escaped.forEachName(func(name *string) { *name = escapeName(*name) })
 	return json.Marshal(&escaped)
 }
@@ -174,6 +198,11 @@ func Decode(data []byte) (*Index, error) {
 func (x *Index) validate() error {
 	if x.Primary != "" && !isLocalName(x.Primary) {
 		return fmt.Errorf("invalid path %q", x.Primary)
+	}
+	for _, dir := range x.Parents {
+		if !isLocalName(dir.Path) || dir.Mode&^fs.ModePerm != fs.ModeDir {
+			return fmt.Errorf("invalid directory %q", dir.Path)
+		}
 	}
 	count := 0
 	for _, e := range x.Entries {
@@ -221,6 +250,9 @@ func (x *Index) forEachName(fn func(*string)) {
 	}
 	for i := range x.Modes {
 		fn(&x.Modes[i].Path)
+	}
+	for i := range x.Parents {
+		fn(&x.Parents[i].Path)
 	}
 }
 

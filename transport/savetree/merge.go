@@ -34,6 +34,7 @@ func Merge(parts []*Index, main int, rank int32) *Index {
 		merged.Recorded = max(merged.Recorded, p.Recorded)
 		merged.Forgotten = max(merged.Forgotten, p.Forgotten)
 		merged.Rotating = append(merged.Rotating, p.Rotating...)
+		merged.Parents = append(merged.Parents, p.Parents...)
 	}
 	slices.Sort(merged.Rotating)
 	merged.Rotating = slices.Compact(merged.Rotating)
@@ -43,6 +44,7 @@ func Merge(parts []*Index, main int, rank int32) *Index {
 	}
 	applyModeChanges(parts, winners)
 	merged.Entries = groupByEntry(winners)
+	merged.Parents = merged.SelectParents(merged.Parents)
 	merged.Removed = mergeRemovals(parts, winners)
 	finished := listFinished(parts)
 	for i := range parts[main].Entries {

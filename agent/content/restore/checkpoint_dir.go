@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -174,6 +175,14 @@ type treeRestore struct {
 	isLasting  bool        // see taskdir.Task.IsLastingDir
 	// Another job is running in the directory, so the restore only adds files.
 	addOnly bool
+	// The new directories whose modes would keep the restore from filling them, parents first.
+	restrictedDirs []savetree.File
+}
+
+// hardLinkGroup identifies the names of one file.
+type hardLinkGroup struct {
+	part, number int
+	mode         fs.FileMode // another rank may have changed the mode of one name
 }
 
 func (r *treeRestore) report(reason string) {
@@ -198,6 +207,12 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 	if err := r.removeStale(tree); err != nil {
 		return err
 	}
+	for _, dir := range tree.Parents {
+		if err := r.makeDir(dir); err != nil {
+			return err
+		}
+	}
+	linked := map[hardLinkGroup][]savetree.File{}
 	copies, ctx := errgroup.WithContext(ctx)
 	copies.SetLimit(chunk.ScaleWorkers(maxConcurrentCopies))
 	for i := range tree.Entries {
@@ -207,13 +222,26 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 			if err = cmp.Or(err, ctx.Err()); err != nil {
 				return cmp.Or(copies.Wait(), err)
 			}
-			if missing && (r.isLasting || !r.tree.onDemand[f.Path]) {
-				copies.Go(func() error { return r.create(ctx, from, e, f) })
+			switch {
+			case !missing, !r.isLasting && r.tree.onDemand[f.Path]:
+			case f.HardLink != 0 && f.Mode.IsRegular():
+				group := hardLinkGroup{f.Part, f.HardLink, f.Mode}
+				linked[group] = append(linked[group], f)
+			default:
+				copies.Go(func() error { return r.create(ctx, from, f, checkpoint.IsImmutable(e)) })
 			}
 		}
 	}
+	for _, names := range linked {
+		copies.Go(func() error { return r.createHardLinks(ctx, from, names) })
+	}
 	if err := copies.Wait(); err != nil {
 		return err
+	}
+	for _, dir := range slices.Backward(r.restrictedDirs) {
+		if err := r.setDirMode(dir.Path, dir.Mode.Perm()); err != nil {
+			return err
+		}
 	}
 	if r.isLasting && !r.addOnly { // only one of the tasks that share the directory gets here
 		r.setTimes(tree)
@@ -278,9 +306,53 @@ func (r *treeRestore) makeRoomFor(e *savetree.Entry, f savetree.File) (missing b
 		}
 	}
 	if f.Mode.IsDir() {
-		return false, root.MkdirAll(name, f.Mode.Perm()|0o700)
+		return false, r.makeDir(f)
 	}
 	return true, root.MkdirAll(path.Dir(name), 0o755)
+}
+
+// makeDir creates a directory unless its path exists. It sets the mode before the directory has entries,
+// because the tracker takes a later change of the directory for a rename.
+func (r *treeRestore) makeDir(f savetree.File) error {
+	root, name := r.dir.Root, path.Join(r.dir.Path, f.Path)
+	if _, err := root.Lstat(name); err == nil {
+		return nil
+	}
+	perm := f.Mode.Perm() | 0o700
+	if perm != f.Mode.Perm() {
+		r.restrictedDirs = append(r.restrictedDirs, f)
+	}
+	if err := root.MkdirAll(name, perm); err != nil {
+		return err
+	}
+	return r.setDirMode(f.Path, perm) // the umask has applied to the new directory
+}
+
+// setDirMode sets the permissions of a directory of the tree, and keeps an inherited setgid bit.
+func (r *treeRestore) setDirMode(name string, perm fs.FileMode) error {
+	dir, err := r.dir.Root.OpenFile(path.Join(r.dir.Path, name), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	info, err := dir.Stat()
+	if err == nil && info.Mode().Perm() != perm {
+		err = r.dir.Root.SetPermissions(dir, perm|info.Mode()&fs.ModeSetgid)
+	}
+	return errors.Join(err, dir.Close())
+}
+
+// createHardLinks creates one file with several names. A file system without hard links gets copies.
+func (r *treeRestore) createHardLinks(ctx context.Context, from *taskfs.Dir, names []savetree.File) error {
+	first := path.Join(r.dir.Path, names[0].Path)
+	for i, f := range names {
+		if i > 0 && r.dir.Root.Link(first, path.Join(r.dir.Path, f.Path)) == nil {
+			continue
+		}
+		if err := r.create(ctx, from, f, false); err != nil { // the script can overwrite the file by any name
+			return err
+		}
+	}
+	return nil
 }
 
 // isSameFile reports whether the directory already has f. A link that the tree records as a file counts.
@@ -298,7 +370,7 @@ func isSameFile(root *taskfs.Dir, name string, info fs.FileInfo, f savetree.File
 }
 
 // create copies a file or link from the resume directory, or from the nodes that have it.
-func (r *treeRestore) create(ctx context.Context, from *taskfs.Dir, e *savetree.Entry, f savetree.File) error {
+func (r *treeRestore) create(ctx context.Context, from *taskfs.Dir, f savetree.File, isImmutable bool) error {
 	root, name := r.dir.Root, path.Join(r.dir.Path, f.Path)
 	var err error
 	switch {
@@ -306,7 +378,7 @@ func (r *treeRestore) create(ctx context.Context, from *taskfs.Dir, e *savetree.
 		err = root.Symlink(f.Link, name)
 	case r.tree.onDemand[f.Path]:
 		err = r.copyFromPeers(ctx, f, name)
-	case r.mayLink(from, e, f) && root.LinkFrom(from, f.Path, name) == nil:
+	case isImmutable && r.mayLink(from, f) && root.LinkFrom(from, f.Path, name) == nil:
 	default:
 		err = taskdir.CopyFile(from, f.Path, root, name, f.Mode.Perm())
 	}
@@ -334,11 +406,11 @@ func (r *treeRestore) copyFromPeers(ctx context.Context, f savetree.File, name s
 	return err
 }
 
-// mayLink reports whether the checkpoint directory and the resume directory can share a file. The file
-// must be the task's own, and one that the script does not overwrite.
-func (r *treeRestore) mayLink(from *taskfs.Dir, e *savetree.Entry, f savetree.File) bool {
+// mayLink reports whether the checkpoint directory and the resume directory can share a file that the
+// script does not overwrite. The file must be the task's own.
+func (r *treeRestore) mayLink(from *taskfs.Dir, f savetree.File) bool {
 	info, err := from.Lstat(f.Path)
-	if err != nil || !checkpoint.IsImmutable(e) {
+	if err != nil {
 		return false
 	}
 	return r.uid < 0 || int(info.Sys().(*syscall.Stat_t).Uid) == r.uid

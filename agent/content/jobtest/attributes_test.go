@@ -1,0 +1,52 @@
+package jobtest
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"llmos/proto/util/removeall"
+)
+
+func TestRestoreKeepsHardLinksAndDirectoryModes(t *testing.T) {
+	j := newShardedJob(t, false, 1, outSpec())
+	files := j.tasks[0].files
+	at := func(name string) string { return filepath.Join(j.tasks[0].files.dir, name) }
+	stat := func(name string) fs.FileInfo {
+		info, err := os.Lstat(at(name))
+		failOnError(t, err)
+		return info
+	}
+	failOnError(t, os.MkdirAll(at("notes"), 0o750))
+	for _, name := range []string{".new/frozen/vocab.txt", ".new/data/train.txt", ".new/data/equal.txt", "notes/a.txt"} {
+		files.writeWholeFile(name, "text")
+	}
+	files.link("gone.pt", ".new/previous.pt")
+	failOnError(t, os.Link(at(".new/data/train.txt"), at(".new/data/copy.txt")))
+	failOnError(t, os.Link(at(".new/data/train.txt"), at("train.txt")))
+	failOnError(t, os.Mkdir(at(".new/logs"), 0o700))
+	failOnError(t, os.Chmod(at(".new/data"), 0o775))
+	failOnError(t, os.Chmod(at(".new/frozen"), 0o555))
+	want := map[string]fs.FileMode{
+		"notes": fs.ModeDir | 0o750, "step-1/logs": fs.ModeDir | 0o700, "step-1/data": fs.ModeDir | 0o775,
+		"step-1/frozen": fs.ModeDir | 0o555, "step-1/previous.pt": fs.ModeSymlink | 0o777,
+	}
+	for step := 1; step <= 2; step++ { // the second save stores the restored files again
+		j.save(step, 0)
+		j.crash()
+		j.startAttempt()
+		restored := at(".")
+		t.Cleanup(func() { failOnError(t, removeall.Writable(restored)) })
+		for name, mode := range want {
+			if got := stat(name).Mode(); got != mode {
+				t.Errorf("after step %d, %s has the mode %v, want %v", step, name, got, mode)
+			}
+		}
+		for name, isLink := range map[string]bool{"step-1/data/copy.txt": true, "train.txt": true, "step-1/data/equal.txt": false} {
+			if got := os.SameFile(stat(name), stat("step-1/data/train.txt")); got != isLink {
+				t.Errorf("after step %d, %s is a hard link: %v, want %v", step, name, got, isLink)
+			}
+		}
+	}
+}
