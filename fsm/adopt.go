@@ -9,6 +9,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -60,7 +61,7 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 // adoptVersion records next, a version that a node or a store has kept through a restore. c has its provenance.
 func (a *applier) adoptVersion(c *pb.HoldArtifact, next *pb.ArtifactVersion) *pb.Fault {
 	from := c.Provenance
-	if a.txn.IsVolumeRemoved(taskconventions.VolumeOfArtifact(c.Artifact)) {
+	if a.txn.IsVolumeRemoved(state.PurposeOf(a.txn, c.Artifact).VolumeId) {
 		return nil
 	}
 	if f := a.adoptVolumeOfCopy(c); f != nil {
@@ -73,18 +74,19 @@ func (a *applier) adoptVersion(c *pb.HoldArtifact, next *pb.ArtifactVersion) *pb
 	if f := checkPublishedVersion(next, &pb.PublishArtifact{User: from.User, AsQueue: from.Queue}); f != nil {
 		return f
 	}
-	if a.isWrittenFilesArtifact(c.Artifact) { // no user would remove a hidden artifact
+	if a.hasKind(c.Artifact, stored.WrittenFiles) { // no user would remove a hidden artifact
 		a.setRetention(next, taskconventions.WrittenFilesRetention.Milliseconds())
 	}
 	if artifact == nil {
 		artifact = &pb.Artifact{Name: c.Artifact, Owner: from.Owner, Queue: from.Queue, CreatedMs: next.CreatedMs}
+		artifact.Purpose = stored.Purpose(from.Purpose, c.Artifact, next)
 		artifact.Made = a.txn.LastDeletedVersion(c.Artifact)
 	}
 	artifact = state.CopyArtifact(artifact)
 	artifact.Made, artifact.Newest = max(artifact.Made, next.Version), max(artifact.Newest, next.Version)
 	a.txn.PutArtifactVersion(next)
 	a.txn.PutArtifact(artifact)
-	if a.isVolumeArtifact(c.Artifact) {
+	if a.hasKind(c.Artifact, stored.Volume) {
 		return a.adoptVolumeVersion(next, from.GetVolume())
 	}
 	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.adopted",
@@ -98,9 +100,9 @@ func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) st
 	switch from := c.Provenance; {
 	case from == nil || len(from.Owner) > state.MaxIDBytes:
 		return "the node has no record of the owner"
-	case a.isVolumeArtifact(c.Artifact) && a.txn.Volume(taskconventions.VolumeOfArtifact(c.Artifact)) == nil:
+	case a.hasKind(c.Artifact, stored.Volume) && a.volumeOf(c.Artifact) == nil:
 		return "the cluster has no record of the volume"
-	case a.isRoundsArtifact(c.Artifact):
+	case a.hasKind(c.Artifact, stored.Rounds):
 		return "the cluster has no record of the round"
 	case c.Version == 0 || a.txn.ArtifactVersion(c.Artifact, c.Version) != nil:
 		return "the version number is not available"
@@ -108,6 +110,9 @@ func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) st
 		return "the cluster has too many artifacts or versions"
 	case artifact != nil && (artifact.Owner != from.Owner || from.Queue != "" && artifact.Queue != from.Queue):
 		return "the artifact has a different owner or queue"
+	case !a.txn.Supports(stateversion.Purposes):
+	case from.Purpose != nil && !fitsName(from.Purpose, c.Artifact), wouldExpose(artifact, stored.Purpose(from.Purpose, c.Artifact, nil)):
+		return "the artifact has a different kind"
 	}
 	return ""
 }

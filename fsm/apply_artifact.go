@@ -10,6 +10,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // Limits on stored artifacts.
@@ -44,7 +45,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	next.ArrayPart = nil
 	next.SitePart = nil
-	if input.JobId != "" && a.isWrittenFilesArtifact(input.Artifact) {
+	if input.JobId != "" && a.hasKind(input.Artifact, stored.WrittenFiles) {
 		if a.isOutputPart(c.NodeId, next) {
 			a.publishOutputPart(next)
 			return nil
@@ -52,6 +53,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 		return a.publishWrittenFiles(c.NodeId, next)
 	}
 	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue), limit: c.Limit}, scope: c.Queue, keepMS: input.KeepMs}
+	by.purpose = stored.Purpose(c.Purpose, input.Artifact, input)
 	var task *pb.Task
 	if input.JobId != "" {
 		var f *pb.Fault
@@ -98,6 +100,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	artifact = state.CopyArtifact(a.reloadArtifact(artifact))
 	artifact.Made = a.nextArtifactVersion(artifact)
 	artifact.Newest, next.Version, next.CreatedMs = artifact.Made, artifact.Made, a.txn.TimeMS()
+	a.joinRecord(next)
 	next.Store = a.newArtifactStoreStatus(next, by.queue)
 	a.txn.PutArtifactVersion(next)
 	r.Version = next.Version
@@ -107,11 +110,12 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 }
 
 // artifactWriter is an actor that publishes a version. scope is the queue to which a newly created
-// artifact is restricted. A positive keepMS makes the version temporary.
+// artifact is restricted, and purpose is that artifact's purpose. A positive keepMS makes the version temporary.
 type artifactWriter struct {
 	actor
-	scope  string
-	keepMS int64
+	scope   string
+	keepMS  int64
+	purpose *pb.ArtifactPurpose
 }
 
 func queueOrDefault(name string) string {
@@ -129,6 +133,10 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 		return nil, f
 	}
 	if existing := a.txn.Artifact(name); existing != nil {
+		if wouldExpose(existing, by.purpose) {
+			hint := "remove the artifact with: llmos data rm --all " + name
+			return nil, conflictError(hint, "artifact %s already exists, and is not private", name)
+		}
 		return existing, a.checkArtifactAccess(existing, by.actor)
 	}
 	if by.scope != "" && a.txn.Queue(by.scope) == nil {
@@ -138,16 +146,16 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 		return nil, limitError("remove unused data with llmos data rm", "the cluster has reached the limit of %d artifacts", maxArtifacts)
 	}
 	queue, f := a.claimArtifactName(name, by.scope, by.actor)
-	return &pb.Artifact{Name: name, Owner: by.user, Queue: queue, CreatedMs: a.txn.TimeMS()}, f
+	return &pb.Artifact{Name: name, Owner: by.user, Queue: queue, CreatedMs: a.txn.TimeMS(), Purpose: by.purpose}, f
 }
 
 // checkNotInternalArtifact returns an error if only llmos may add versions to an artifact.
 func (a *applier) checkNotInternalArtifact(name string) *pb.Fault {
 	const hint = "store the files under another name"
 	switch {
-	case a.isVolumeArtifact(name):
+	case a.hasKind(name, stored.Volume):
 		return conflictError(hint, "the artifact name %s is reserved for a volume", name)
-	case a.isRoundsArtifact(name):
+	case a.hasKind(name, stored.Rounds):
 		return conflictError(hint, "the artifact name %s is reserved for the rounds of a job", name)
 	}
 	return a.checkNotWeightsName(name)
@@ -156,7 +164,7 @@ func (a *applier) checkNotInternalArtifact(name string) *pb.Fault {
 // checkArtifactAccess returns an error unless the actor may use an artifact in the actor's queue.
 // The owner may use the artifact in another queue, but only while the owner can still read it.
 func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault {
-	if a.isWrittenFilesArtifact(existing.Name) && !access.CanReadArtifact(a.rightsOf(by), existing) {
+	if a.hasKind(existing.Name, stored.WrittenFiles) && !access.CanReadArtifact(a.rightsOf(by), existing) {
 		return state.WrittenFilesNameError(existing.Name)
 	}
 	if state.CanUseArtifact(existing, by.user, by.queue) {

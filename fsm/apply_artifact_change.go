@@ -8,11 +8,13 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // changeArtifact updates the tags and queue of an artifact, and the replica count and pin of the
-// referenced version.
+// referenced record.
 func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 	if len(c.Tags)+len(c.DropTags) > maxTagChanges {
 		return limitError("change fewer tags per request", "the request changes %d tags; the limit is %d", len(c.Tags)+len(c.DropTags), maxTagChanges)
@@ -21,12 +23,13 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 	if f != nil {
 		return f
 	}
+	record := a.recordOf(v)
 	artifact := state.CopyArtifact(a.txn.Artifact(v.Artifact))
 	for _, tag := range c.Tags {
 		if f := checkTag(tag); f != nil {
 			return f
 		}
-		if f := setTag(artifact, tag, v.Version); f != nil {
+		if f := setTag(artifact, tag, record[len(record)-1].Version); f != nil {
 			return f
 		}
 	}
@@ -45,25 +48,23 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 		}
 		artifact.Queue = c.Scope.Queue
 	}
-	next := state.CopyArtifactVersion(v)
-	switch {
-	case c.Copies < 0 || c.Copies > maxVersionReplicas:
+	if c.Copies < 0 || c.Copies > maxVersionReplicas {
 		return invalidFieldError("copies", "invalid number of copies %d: must be from 1 to %d", c.Copies, maxVersionReplicas)
-	case c.Copies > 0:
-		next.Copies = c.Copies
 	}
-	if c.Pin != nil {
-		next.Pin = &pb.ArtifactPin{User: c.User, TimeMs: a.txn.TimeMS(), Reason: truncateText(c.Pin.Reason)}
-	} else if c.Unpin {
-		next.Pin = nil
-	}
-	a.txn.PutArtifactVersion(next)
+	a.changeRecord(record, func(next *pb.ArtifactVersion) {
+		next.Copies = cmp.Or(c.Copies, next.Copies)
+		if c.Pin != nil {
+			next.Pin = &pb.ArtifactPin{User: c.User, TimeMs: a.txn.TimeMS(), Reason: truncateText(c.Pin.Reason)}
+		} else if c.Unpin {
+			next.Pin = nil
+		}
+	})
 	a.txn.PutArtifact(artifact)
 	r.Version = v.Version
 	return nil
 }
 
-// removeArtifact deletes one version and its tags, or the whole artifact. Nodes delete the files
+// removeArtifact deletes one version, the record that has a tag, or the whole artifact. Nodes delete the files
 // after they receive the update.
 func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	v, f := a.resolveArtifactRef(c.GetArtifact(), actor{user: c.User, queue: queueOrDefault(c.AsQueue)})
@@ -73,6 +74,8 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	removed := []*pb.ArtifactVersion{v}
 	if c.All {
 		removed = a.txn.ArtifactVersions(v.Artifact)
+	} else if arrayoutput.IsNamedBy(c.Artifact, v) {
+		removed = a.recordOf(v)
 	}
 	for _, one := range removed {
 		if why := a.inUseReason(one); why != "" {
@@ -82,7 +85,8 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	for _, one := range removed {
 		a.txn.DeleteArtifactVersion(one)
 	}
-	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.removed", Message: a.txn.Textf("%s removed%s", a.formatRemovedVersions(removed), a.txn.ByUserSuffix(c.User))})
+	what := a.formatRemovedVersions(removed, c.All)
+	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.removed", Message: a.txn.Textf("%s removed%s", what, a.txn.ByUserSuffix(c.User))})
 	if !c.All {
 		r.Version = v.Version
 	}
@@ -90,8 +94,8 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	return nil
 }
 
-// updateArtifactAfterRemoval updates the newest version and the tags of the artifact from which v
-// was deleted. It deletes an artifact that has no versions left.
+// updateArtifactAfterRemoval updates the newest version and the tags of the artifact from which v,
+// or v's whole record, was deleted. It deletes an artifact that has no versions left.
 func (a *applier) updateArtifactAfterRemoval(v *pb.ArtifactVersion) {
 	left := a.txn.ArtifactVersions(v.Artifact)
 	if len(left) == 0 {
@@ -103,7 +107,15 @@ func (a *applier) updateArtifactAfterRemoval(v *pb.ArtifactVersion) {
 	}
 	artifact := state.CopyArtifact(a.txn.Artifact(v.Artifact))
 	artifact.Newest = left[len(left)-1].Version
-	artifact.Tags = slices.DeleteFunc(slices.Clone(artifact.Tags), func(t *pb.ArtifactTag) bool { return t.Version == v.Version })
+	tags := artifact.Tags
+	artifact.Tags = nil
+	for _, tag := range tags {
+		if a.txn.ArtifactVersion(v.Artifact, tag.Version) != nil {
+			artifact.Tags = append(artifact.Tags, tag)
+		} else if rest := a.recordOf(v); len(rest) > 0 && rest[0] != v { // the other indices keep the tag
+			artifact.Tags = append(artifact.Tags, &pb.ArtifactTag{Name: tag.Name, Version: rest[len(rest)-1].Version})
+		}
+	}
 	a.txn.PutArtifact(artifact)
 }
 
@@ -111,16 +123,19 @@ func (a *applier) updateArtifactAfterRemoval(v *pb.ArtifactVersion) {
 // repeated number. A volume has its own counter, and the name of written files belongs to one job. Records
 // for those many names would crowd out the names that users choose.
 func (a *applier) canNumbersRestart(v *pb.ArtifactVersion) bool {
-	if !a.isWrittenFilesArtifact(v.Artifact) {
-		return !a.isVolumeArtifact(v.Artifact)
+	if !a.hasKind(v.Artifact, stored.WrittenFiles) {
+		return !a.hasKind(v.Artifact, stored.Volume)
 	}
 	job := a.txn.Job(v.JobId)
 	return job != nil && !state.IsJobFinished(job.State) && v.Artifact == state.WrittenFilesArtifact(job, v.Rank)
 }
 
-func (a *applier) formatRemovedVersions(all []*pb.ArtifactVersion) string {
+func (a *applier) formatRemovedVersions(all []*pb.ArtifactVersion, isWholeArtifact bool) string {
 	if len(all) == 1 {
 		return a.txn.Textf("version %d of artifact %s was", all[0].Version, all[0].Artifact)
+	}
+	if !isWholeArtifact {
+		return a.txn.Textf("the output of job array %s in artifact %s was", arrayoutput.ID(all[0]), all[0].Artifact)
 	}
 	return a.txn.Textf("artifact %s and its %d versions were", all[0].Artifact, len(all))
 }
@@ -138,7 +153,7 @@ func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.Artifa
 		return nil, f
 	}
 	artifact := a.txn.Artifact(ref.Name)
-	if artifact == nil || a.isArtifactHidden(artifact, who) || a.isVolumeArtifact(ref.Name) || a.isRoundsArtifact(ref.Name) {
+	if artifact == nil || a.isArtifactHidden(artifact, who) || a.hasKind(ref.Name, stored.Volume) || a.hasKind(ref.Name, stored.Rounds) {
 		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the artifacts, run: llmos data ls; to create one, run: llmos data push PATH NAME", "there is no artifact %q", ref.Name)
 	}
 	if f := a.checkArtifactAccess(artifact, who); f != nil {

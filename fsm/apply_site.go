@@ -9,6 +9,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -16,10 +17,6 @@ import (
 
 // defaultSiteLabel tells the sites apart if the job has no "within" constraint.
 const defaultSiteLabel = "zone"
-
-func (a *applier) isRoundsArtifact(name string) bool {
-	return taskconventions.IsRoundsArtifact(name) && a.txn.Supports(stateversion.SiteRuns)
-}
 
 // changeSite applies the request of a task. The task selects the run and the site, so a site has no way to
 // name another.
@@ -106,6 +103,7 @@ func (a *applier) findReaderNode(run *pb.SiteRun, ownSite, rank int32) string {
 func (a *applier) putRoundPart(run *pb.SiteRun, v *pb.ArtifactVersion) *pb.Fault {
 	owner := a.txn.Job(run.JobId)
 	artifact := &pb.Artifact{Name: run.Artifact, CreatedMs: a.txn.TimeMS()}
+	artifact.Purpose = &pb.ArtifactPurpose{Kind: stored.Rounds, JobId: run.JobId}
 	if existing := a.txn.Artifact(run.Artifact); existing != nil {
 		artifact = state.CopyArtifact(existing)
 	} else if a.txn.ArtifactCount() >= maxArtifacts {

@@ -9,6 +9,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // This file records which weights a service and its replicas have. A new version is next until a first
@@ -132,6 +133,7 @@ func (a *applier) offeredContent(service *pb.Job, offer *pb.WeightsOffer) (v *pb
 func (a *applier) storeExtractedWeights(service *pb.Job, content *pb.ArtifactVersion, step int64) (v *pb.ArtifactVersion, problem string) {
 	name, queue := state.WeightsArtifact(service), state.JobQueue(service.Spec)
 	artifact := &pb.Artifact{Name: name, Owner: service.User, Queue: queue, CreatedMs: a.txn.TimeMS()}
+	artifact.Purpose = &pb.ArtifactPurpose{Kind: stored.Weights, JobId: service.Id}
 	if existing := a.txn.Artifact(name); existing != nil {
 		artifact = state.CopyArtifact(existing)
 	}

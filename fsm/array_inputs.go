@@ -146,7 +146,7 @@ func (a *applier) recordInputWarning(jobID, warning string) *pb.Fault {
 	return a.txn.PutJob(job)
 }
 
-// warnIfTagNamesOneIndex warns about a resolved input whose tag a user has given to one part of an array's
+// warnIfTagNamesOneIndex warns about a resolved input that has a tag and reads only one part of an array's
 // output. job must be a mutable copy.
 func (a *applier) warnIfTagNamesOneIndex(job *pb.Job, in *pb.InputSpec) {
 	ref := in.Artifact

@@ -77,7 +77,8 @@ func (a *applier) resolveInput(in *pb.InputSpec, who actor) *pb.Fault {
 	if f != nil {
 		return f
 	}
-	if arrayoutput.IsNamedBy(in.Artifact, v) {
+	isOwnTag := in.Artifact.Tag == "" || in.Artifact.Tag == v.ArrayPart.GetTag()
+	if arrayoutput.IsNamedBy(in.Artifact, v) && (isOwnTag || a.txn.Supports(stateversion.ArrayRecords)) {
 		readWholeArray(in)
 	}
 	if state.IsArrayInput(in) {
@@ -140,7 +141,7 @@ func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactWriter, s
 	job := a.txn.Job(task.JobId)
 	for out, names := range a.declaredOutputs(job, task) {
 		if slices.Contains(names, name) {
-			by := artifactWriter{actor: jobActor(job), scope: state.JobQueue(job.Spec)}
+			by := artifactWriter{actor: jobActor(job), scope: state.JobQueue(job.Spec), purpose: outputPurpose(out)}
 			if a.txn.Supports(stateversion.UploadedCode) {
 				by.keepMS = out.KeepMs
 			}

@@ -33,7 +33,7 @@ func (a *applier) recordManagedCopy(c *pb.RecordUpload) *pb.Fault {
 	case !isKnown:
 		return a.adoptManagedCopy(stored, status)
 	}
-	v := a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact))
+	v := a.volumeOf(version.Artifact)
 	if v != nil && c.Started {
 		a.abandonUploads(v)
 	}

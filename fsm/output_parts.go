@@ -38,6 +38,7 @@ func (a *applier) publishOutputPart(next *pb.ArtifactVersion) {
 	}
 	job := a.txn.Job(next.JobId)
 	artifact := &pb.Artifact{Name: next.Artifact, CreatedMs: a.txn.TimeMS(), Owner: job.User, Queue: state.JobQueue(job.Spec)}
+	artifact.Purpose = writtenFilesPurpose(next)
 	artifact = state.CopyArtifact(a.reloadArtifact(artifact))
 	artifact.Made = a.nextArtifactVersion(artifact)
 	artifact.Newest = artifact.Made

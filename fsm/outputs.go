@@ -26,7 +26,7 @@ func (a *applier) parentArrayID(jobID string) string {
 	return job.Parent
 }
 
-// evictOldestVersionIfFull deletes the oldest version that is not tagged, pinned or in use if the
+// evictOldestVersionIfFull deletes the oldest record that is not tagged, pinned or in use if the
 // artifact is at its version limit. The results of an array's tasks do not supersede each other, so
 // array results have a separate limit and never evict results of the same array.
 func (a *applier) evictOldestVersionIfFull(artifact *pb.Artifact, next *pb.ArtifactVersion) *pb.Fault {
@@ -45,11 +45,18 @@ func (a *applier) evictOldestVersionIfFull(artifact *pb.Artifact, next *pb.Artif
 	if len(all) < upper {
 		return nil
 	}
-	for _, v := range all {
-		if v.Version == artifact.Newest || a.retentionReason(artifact, v) != "" || v.Array != "" && v.Array == next.Array {
+	isNeeded := func(v *pb.ArtifactVersion) bool {
+		isRerun := next.ArrayPart != nil && arrayoutput.ID(v) == arrayoutput.ID(next) && a.txn.Supports(stateversion.ArrayRecords)
+		return v.Version == artifact.Newest || v.Array != "" && v.Array == next.Array || isRerun
+	}
+	for _, record := range a.groupRecords(all) {
+		if slices.ContainsFunc(record, isNeeded) || a.isRecordRetained(artifact, record) {
 			continue
 		}
-		a.txn.DeleteArtifactVersion(v)
+		for _, v := range record {
+			a.txn.DeleteArtifactVersion(v)
+		}
+		v := record[0]
 		if v.Array != "" {
 			a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.forgotten",
 				Message: a.txn.Textf("artifact %s reached the limit of %d job array results, so the oldest results, from %s, are being deleted", artifact.Name, upper, v.Array)})
@@ -93,28 +100,44 @@ func (a *applier) failIfOutputIsUnstored(report *pb.TaskReport) *pb.TaskReport {
 
 // moveOutputTags moves the tags of the outputs of a job that has succeeded.
 func (a *applier) moveOutputTags(job *pb.Job) {
-	hasTags := func(role *pb.RoleSpec) bool {
-		return slices.ContainsFunc(role.Outputs, func(out *pb.OutputSpec) bool { return out.Tag != "" })
-	}
-	if !a.txn.Supports(stateversion.CompleteOutputs) || !slices.ContainsFunc(job.Spec.Roles, hasTags) {
+	hasOutputs := func(role *pb.RoleSpec) bool { return len(role.Outputs) > 0 }
+	if !a.txn.Supports(stateversion.CompleteOutputs) || !slices.ContainsFunc(job.Spec.Roles, hasOutputs) {
 		return
 	}
 	for _, task := range a.txn.JobTasks(job.Id, job.Epoch) {
 		for out, names := range a.declaredOutputs(job, task) {
+			if out.Tag == "" && len(a.txn.Artifact(names[0]).GetTags()) == 0 {
+				continue
+			}
 			v := a.versionFromTask(names[0], job.Id, job.Epoch, task.Rank)
-			if out.Tag != "" && v != nil && !a.awaitsRanking(v) && !a.tagsLaterPart(out.Tag, v) {
-				a.tagOutput(job, out.Tag, v)
+			if v == nil || a.awaitsRanking(v) {
+				continue
+			}
+			for _, tag := range a.tagsToMove(out.Tag, v) {
+				a.tagOutput(job, tag, v)
 			}
 		}
 	}
 }
 
-// tagsLaterPart reports whether a tag is at a later version of the array output to which v belongs. Such a
-// tag must stay, because the tag selects no version after the tagged one.
-func (a *applier) tagsLaterPart(tag string, v *pb.ArtifactVersion) bool {
-	return v.ArrayPart != nil && slices.ContainsFunc(a.txn.Artifact(v.Artifact).Tags, func(t *pb.ArtifactTag) bool {
-		return t.Name == tag && t.Version > v.Version && arrayoutput.ID(a.txn.ArtifactVersion(v.Artifact, t.Version)) == arrayoutput.ID(v)
-	})
+// tagsToMove returns the output's own tag, which may be empty, and the tags of the array output to which v belongs.
+// A tag at a later part of that output must stay, because a tag selects no version after the tagged one.
+func (a *applier) tagsToMove(own string, v *pb.ArtifactVersion) (tags []string) {
+	for _, t := range a.txn.Artifact(v.Artifact).Tags {
+		if v.ArrayPart == nil || arrayoutput.ID(a.txn.ArtifactVersion(v.Artifact, t.Version)) != arrayoutput.ID(v) {
+			continue
+		}
+		if t.Version < v.Version {
+			tags = append(tags, t.Name)
+		}
+		if t.Name == own {
+			own = ""
+		}
+	}
+	if own != "" {
+		tags = append(tags, own)
+	}
+	return tags
 }
 
 // tagOutput moves a tag to an output of a job. The job must finish even if the artifact has reached its tag

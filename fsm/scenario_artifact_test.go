@@ -10,6 +10,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 func init() {
@@ -17,6 +18,9 @@ func init() {
 		c := parsePublishArtifact(w)
 		for i := range w.int32Option("build_inputs", 0) {
 			c.Version.BuildInputs = append(c.Version.BuildInputs, &pb.BuildInput{Name: fmt.Sprint("file:", i)})
+		}
+		if kind := w.set["kind"]; kind != "" {
+			c.Purpose = &pb.ArtifactPurpose{Kind: map[string]pb.ArtifactKind{"data": stored.Data, "task-code": stored.TaskCode}[kind]}
 		}
 		return &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: c}}
 	}
@@ -57,12 +61,18 @@ func init() {
 				if v.Pin != nil {
 					out += ", pinned: " + v.Pin.Reason
 				}
+				if v.Copies > 0 {
+					out += fmt.Sprintf(", %d copies", v.Copies)
+				}
 				for id := range s.JobsUsingArtifact(a.Name, v.Version) {
 					out += ", read by " + id
 				}
 			}
 			return out
 		})
+	}
+	queries["purposes"] = func(s *state.State, _ scriptLine) string {
+		return formatLines(s.Artifacts(), func(a *pb.Artifact) string { return fmt.Sprint(a.Name, " ", a.Purpose.GetKind()) })
 	}
 	queries["inputs"] = func(s *state.State, w scriptLine) string {
 		return formatLines(state.JobInputs(s.FindJob(w.arg(0)).GetSpec()), func(in *pb.InputSpec) string {
@@ -121,6 +131,7 @@ func parseInputsAndOutputs(w scriptLine, spec *pb.JobSpec) {
 	}
 	if w.set["out"] != "" {
 		out := &pb.OutputSpec{Artifact: w.set["out"], Path: "out", SizeBytes: w.int64Option("outsize", 0)}
+		out.KeepMs = w.int64Option("outkeep", 0)
 		if w.set["each"] != "" {
 			out.Ranks = pb.OutputRanks_OUTPUT_RANKS_EACH
 		}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"slices"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -71,16 +72,26 @@ func (a *applier) recordInputUse(job *pb.Job) {
 	}
 }
 
-// deleteExpiredVersions deletes the listed versions that have expired and are not needed.
+// deleteExpiredVersions deletes the records of the listed versions, if they have expired and are not needed.
 func (a *applier) deleteExpiredVersions(refs []*pb.ArtifactRef) {
+	isCurrent := func(v *pb.ArtifactVersion) bool { return !state.IsVersionExpired(v, a.txn.TimeMS()) }
 	for _, ref := range refs {
 		v := a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion())
 		if state.HasLeftVolumeHistory(v, a.txn.TimeMS()) {
 			a.updateVolumeAfterCopyChange(v, false)
-		} else if state.IsVersionExpired(v, a.txn.TimeMS()) && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
-			a.txn.DeleteArtifactVersion(v)
-			a.updateArtifactAfterRemoval(v)
-			a.recordExpiredWrittenFiles(v)
+			continue
 		}
+		if isCurrent(v) {
+			continue
+		}
+		record := a.recordOf(v)
+		if slices.ContainsFunc(record, isCurrent) || a.isRecordRetained(a.txn.Artifact(v.Artifact), record) {
+			continue
+		}
+		a.recordExpiredWrittenFiles(v)
+		for _, one := range record {
+			a.txn.DeleteArtifactVersion(one)
+		}
+		a.updateArtifactAfterRemoval(v)
 	}
 }

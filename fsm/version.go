@@ -61,6 +61,9 @@ func (a *applier) setStateVersion(now *pb.ClusterMeta, version uint32) {
 	next := proto.CloneOf(now)
 	next.StateVersion = version
 	a.txn.PutCluster(next)
+	if now.StateVersion < stateversion.Purposes && version >= stateversion.Purposes {
+		a.migrateArtifacts()
+	}
 	if now.StateVersion < stateversion.VolumeHistory && version >= stateversion.VolumeHistory {
 		a.migrateVolumes()
 	}

@@ -84,7 +84,7 @@ func (a *applier) adoptVolumeVersion(version *pb.ArtifactVersion, from *pb.Volum
 	if !a.hasVolumeHistory() {
 		return a.adoptVolumeVersionV10(version)
 	}
-	v := state.CopyVolume(a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact)))
+	v := state.CopyVolume(a.volumeOf(version.Artifact))
 	s := state.CopyVolumeState(cmp.Or(from.GetState(), stateOfV10Version(version)))
 	s.ReplacedMs = a.txn.TimeMS()
 	current := state.VolumeVersion(a.txn, v, v.Version).GetVolume()

@@ -8,6 +8,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -37,10 +38,10 @@ func (a *applier) isVolumeVersionReplicated(v *pb.Volume, number uint64) bool {
 // dropPreviousVolumeVersion deletes the previous version of a volume once the current one is replicated.
 // It ignores other artifacts.
 func (a *applier) dropPreviousVolumeVersion(artifact string) {
-	if !a.isVolumeArtifact(artifact) {
+	if !a.hasKind(artifact, stored.Volume) {
 		return
 	}
-	v := a.txn.Volume(taskconventions.VolumeOfArtifact(artifact))
+	v := a.volumeOf(artifact)
 	if v.GetPreviousVersion() == 0 || !a.isVolumeVersionReplicated(v, v.Version) {
 		return
 	}
@@ -102,7 +103,7 @@ func (a *applier) keepAbandonedFilesV10(v *pb.Volume, c *pb.ReportVolume) *pb.Fa
 // adoptVolumeVersionV10 makes a version that a node has kept through a restore the current version, if the
 // version is newer than the current one and no user has given it up.
 func (a *applier) adoptVolumeVersionV10(version *pb.ArtifactVersion) *pb.Fault {
-	v := state.CopyVolume(a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact)))
+	v := state.CopyVolume(a.volumeOf(version.Artifact))
 	number := version.Version
 	if number <= v.Version || state.IsVolumeConfirmed(a.txn, v) {
 		return nil

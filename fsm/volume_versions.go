@@ -10,6 +10,7 @@ import (
 	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -17,10 +18,6 @@ import (
 // hand over those versions like all others.
 
 func (a *applier) hasVolumeHistory() bool { return a.txn.Supports(stateversion.VolumeHistory) }
-
-func (a *applier) isVolumeArtifact(name string) bool {
-	return taskconventions.IsVolumeArtifact(name) && a.txn.Supports(stateversion.Volumes)
-}
 
 // putVolumeVersion records that a node stores content as the given version of a volume.
 func (a *applier) putVolumeVersion(d *pb.VolumeDefinition, number uint64, content *pb.ArtifactVersion, nodeID string) *pb.Fault {
@@ -51,6 +48,7 @@ func (a *applier) putVolumeVersion(d *pb.VolumeDefinition, number uint64, conten
 		return invalidFieldError("manifest_sha256", "the content does not have the stored format of a volume")
 	}
 	artifact := &pb.Artifact{Name: name, Owner: d.Owner, Queue: d.Queue, CreatedMs: a.txn.TimeMS()}
+	artifact.Purpose = &pb.ArtifactPurpose{Kind: stored.Volume, VolumeId: d.Id}
 	if existing := a.txn.Artifact(name); existing != nil {
 		artifact = state.CopyArtifact(existing)
 	}
@@ -217,7 +215,7 @@ func (a *applier) canDirectoryRepair(v *pb.Volume) bool {
 
 // updateVolumeAfterCopyChange reacts to a new or lost copy of a version. It ignores other artifacts.
 func (a *applier) updateVolumeAfterCopyChange(version *pb.ArtifactVersion, isLost bool) {
-	v := a.txn.Volume(taskconventions.VolumeOfArtifact(version.Artifact))
+	v := a.volumeOf(version.Artifact)
 	switch {
 	case v == nil:
 	case a.hasVolumeHistory():

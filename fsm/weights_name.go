@@ -2,11 +2,11 @@ package fsm
 
 import (
 	"fmt"
-	"strings"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 // This file names the artifact with the weights that a service takes from checkpoints. Users can
@@ -25,11 +25,10 @@ func (a *applier) chooseWeightsName(service *pb.Job) {
 
 // checkNotWeightsName returns an error if an unfinished service has reserved an artifact name.
 func (a *applier) checkNotWeightsName(name string) *pb.Fault {
-	end := strings.LastIndex(name, state.WeightsNameInfix)
-	if end < 0 || !a.txn.Supports(stateversion.WeightsNames) {
+	if !a.txn.Supports(stateversion.WeightsNames) {
 		return nil
 	}
-	service := a.txn.Job(name[:end])
+	service := a.txn.Job(stored.Purpose(nil, name, nil).JobId)
 	if service.GetServing().GetWeights() == nil || state.IsJobFinished(service.State) || state.WeightsArtifact(service) != name {
 		return nil
 	}

@@ -4,14 +4,11 @@ import (
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
 // This file records the files that tasks have written into their private working directories.
-
-func (a *applier) isWrittenFilesArtifact(name string) bool {
-	return taskconventions.IsWrittenFilesArtifact(name) && a.txn.Supports(stateversion.WrittenFiles)
-}
 
 // publishWrittenFiles records the written files of a task. The task may belong to an earlier
 // attempt, because a lost node can return.
@@ -24,7 +21,7 @@ func (a *applier) publishWrittenFiles(nodeID string, next *pb.ArtifactVersion) *
 	if a.versionFromTask(next.Artifact, job.Id, next.Epoch, next.Rank) != nil {
 		return nil
 	}
-	artifact := &pb.Artifact{Name: next.Artifact, CreatedMs: a.txn.TimeMS()}
+	artifact := &pb.Artifact{Name: next.Artifact, CreatedMs: a.txn.TimeMS(), Purpose: writtenFilesPurpose(next)}
 	if existing := a.txn.Artifact(next.Artifact); existing != nil {
 		artifact = state.CopyArtifact(existing)
 	} else if a.txn.ArtifactCount() >= maxArtifacts {
@@ -79,7 +76,7 @@ func (a *applier) applyFileReport(task *pb.Task, report *pb.TaskReport) *pb.Faul
 
 // checkNotReservedName returns an error if a job may not declare an output with the given name.
 func (a *applier) checkNotReservedName(name string) *pb.Fault {
-	if a.isWrittenFilesArtifact(name) {
+	if a.hasKind(name, stored.WrittenFiles) {
 		return state.WrittenFilesNameError(name)
 	}
 	return a.checkNotInternalArtifact(name)

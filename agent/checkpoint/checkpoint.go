@@ -89,7 +89,8 @@ type Provenance struct {
 	User       string `json:"user"`
 	Source     string `json:"source"`
 	Copies     int32  `json:"copies"`
-	Volume     string `json:"volume,omitempty"` // a pb.VolumeProvenance in hexadecimal
+	Volume     string `json:"volume,omitempty"`  // a pb.VolumeProvenance in hexadecimal
+	Purpose    string `json:"purpose,omitempty"` // a pb.ArtifactPurpose in hexadecimal
 }
 
 // These errors are aliases of errors in package chunk. Test for them with errors.Is.

@@ -69,10 +69,10 @@ func decodeTree(encoded checkpoint.EncodedTree) *pb.CheckpointTree {
 func provenanceFromProto(p *pb.ArtifactProvenance) checkpoint.Provenance {
 	from := checkpoint.Provenance{Generation: p.GetGeneration(), Owner: p.GetOwner(), Queue: p.GetQueue(), User: p.GetUser(),
 		Source: p.GetSource(), Copies: p.GetCopies()}
-	if p.GetVolume() != nil {
-		encoded, _ := proto.Marshal(p.Volume) // the message was decoded from the same format
-		from.Volume = hex.EncodeToString(encoded)
-	}
+	volume, _ := proto.Marshal(p.GetVolume()) // the messages were decoded from the same format
+	purpose, _ := proto.Marshal(p.GetPurpose())
+	from.Volume = hex.EncodeToString(volume)
+	from.Purpose = hex.EncodeToString(purpose)
 	return from
 }
 
@@ -85,6 +85,10 @@ func provenanceToProto(p checkpoint.Provenance) *pb.ArtifactProvenance {
 	if encoded, _ := hex.DecodeString(p.Volume); len(encoded) > 0 {
 		from.Volume = &pb.VolumeProvenance{}
 		_ = proto.Unmarshal(encoded, from.Volume) // the servers reject a damaged description
+	}
+	if encoded, _ := hex.DecodeString(p.Purpose); len(encoded) > 0 {
+		from.Purpose = &pb.ArtifactPurpose{}
+		_ = proto.Unmarshal(encoded, from.Purpose)
 	}
 	return from
 }

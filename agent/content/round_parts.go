@@ -9,6 +9,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
@@ -20,7 +21,8 @@ import (
 const maxRoundPartFetches = 16
 
 func isRoundPart(holding *pb.Holding) bool {
-	return taskconventions.IsRoundsArtifact(holding.GetCheckpoint().GetArtifact())
+	c := holding.GetCheckpoint()
+	return stored.Purpose(c.GetProvenance().GetPurpose(), c.GetArtifact(), nil).Kind == stored.Rounds
 }
 
 // StoreRoundPart stores size bytes from data, and calls record to make them a part of a round. record returns

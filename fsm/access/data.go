@@ -6,7 +6,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 )
 
 // This file holds the permission checks for artifacts. Pushes, pulls, job inputs and job outputs
@@ -27,13 +27,13 @@ func CanReadArtifact(user *User, a *pb.Artifact) bool {
 // enter. Such files can contain the task's secrets. The artifact of a volume is private from all users,
 // because the volume decides about access. Only the tasks of a job read its rounds.
 func isPrivateFrom(user *User, a *pb.Artifact) bool {
-	if taskconventions.IsVolumeArtifact(a.GetName()) || taskconventions.IsRoundsArtifact(a.GetName()) {
+	switch stored.Purpose(a.GetPurpose(), a.GetName(), nil).Kind {
+	case stored.Volume, stored.Rounds:
 		return true
+	case stored.WrittenFiles, stored.TaskCode:
+		return !actsAsOwner(user, a) && !Allow(user, ExecInTasks, a.Queue, "")
 	}
-	if !taskconventions.IsWrittenFilesArtifact(a.GetName()) && !taskconventions.IsTaskSnapshotArtifact(a.GetName()) {
-		return false
-	}
-	return !actsAsOwner(user, a) && !Allow(user, ExecInTasks, a.Queue, "")
+	return false
 }
 
 // QueueForReading returns a queue in which user's role permits reading an artifact. If there is no

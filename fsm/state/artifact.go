@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -187,6 +188,9 @@ func JobInputs(spec *pb.JobSpec) iter.Seq[*pb.InputSpec] {
 // Artifact returns the artifact with the given name, or nil.
 func (t *Txn) Artifact(name string) *pb.Artifact { return t.artifacts.record([]byte(name)) }
 
+// Artifacts iterates over the artifacts in name order.
+func (t *Txn) Artifacts() iter.Seq[*pb.Artifact] { return t.artifacts.recordsWithPrefix(nil) }
+
 // ArtifactCount returns the number of artifacts.
 func (t *Txn) ArtifactCount() int { return t.artifacts.Len() }
 
@@ -212,8 +216,11 @@ func (t *Txn) FirstJobUsingVersion(v *pb.ArtifactVersion) string {
 	return firstJobUsingVersion(t.inputJobs.Root(), v, t.ArtifactVersion)
 }
 
-// PutArtifact creates or updates an artifact and sets its ModifyIndex.
+// PutArtifact creates or updates an artifact and sets its ModifyIndex. Earlier state versions store no purpose.
 func (t *Txn) PutArtifact(a *pb.Artifact) {
+	if !t.Supports(stateversion.Purposes) {
+		a.Purpose = nil
+	}
 	a.ModifyIndex = t.index
 	t.artifacts.putRecord([]byte(a.Name), a)
 }

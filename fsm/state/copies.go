@@ -9,7 +9,7 @@ import (
 
 	"llmos/fsm/stateversion"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 	"llmos/proto/util/humanize"
 )
 
@@ -22,6 +22,7 @@ const maxSummaryNames = 10
 // has not stored yet. One of version, part and volume is set.
 type storedContent struct {
 	version *pb.ArtifactVersion
+	kind    pb.ArtifactKind // of version
 	part    *pb.Checkpoint
 	volume  *pb.Volume
 	// isStored is true if a store has a verified copy of the content, or a newer checkpoint of its job.
@@ -48,7 +49,7 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 	if s == nil {
 		s = &pb.ContentSummary{}
 	}
-	isVolumeVersion := taskconventions.IsVolumeArtifact(c.version.GetArtifact())
+	isVolumeVersion := c.kind == stored.Volume
 	if c.version.GetVolume() != nil && slices.Contains(s.Names, c.version.Source) { // another version of the same volume
 		s.SizeBytes += c.version.Volume.AddedBytes
 		return s
@@ -68,11 +69,11 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 		s.Names = append(s.Names, "the changes to volume "+c.volume.Definition.Name)
 	case isVolumeVersion:
 		s.Names = append(s.Names, c.version.Source)
-	case c.version.GetSitePart() != nil:
+	case c.kind == stored.Rounds:
 		if !slices.Contains(s.Names, c.version.Source) {
 			s.Names = append(s.Names, c.version.Source)
 		}
-	case taskconventions.IsWrittenFilesArtifact(c.version.GetArtifact()) && c.version.Origin == nil: // a push has an origin
+	case c.kind == stored.WrittenFiles && c.version.Origin == nil: // a push has an origin
 		s.Names = append(s.Names, "written files of "+c.version.Source)
 	case c.version != nil:
 		s.Names = append(s.Names, fmt.Sprintf("artifact %s@%d", c.version.Artifact, c.version.Version))
@@ -84,14 +85,15 @@ func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
 
 // contentReader is implemented by State and Txn.
 type contentReader interface {
-	Job(id string) *pb.Job
+	ArtifactReader
 	Node(id string) *pb.Node
 	Supports(version uint32) bool
 	SavedSteps(jobID string) []SavedStep
 }
 
 func versionContent(r contentReader, v *pb.ArtifactVersion) storedContent {
-	return storedContent{version: v, isStored: r.Supports(stateversion.RemovalLoss) && v.Store.GetStoredMs() > 0}
+	isStored := r.Supports(stateversion.RemovalLoss) && v.Store.GetStoredMs() > 0
+	return storedContent{version: v, kind: PurposeOf(r, v.Artifact).Kind, isStored: isStored}
 }
 
 // appendNeededVersion omits a version that only the history of a volume keeps, if it never got a second copy.

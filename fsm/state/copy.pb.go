@@ -64,6 +64,7 @@ func CopyArtifact(m *pb.Artifact) *pb.Artifact {
 		CreatedMs:   m.CreatedMs,
 		ModifyIndex: m.ModifyIndex,
 		Made:        m.Made,
+		Purpose:     m.Purpose,
 	}
 }
 

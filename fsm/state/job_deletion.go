@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/btree"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -137,13 +138,14 @@ func (t *Txn) unfinishedReaders() map[string]jobReader {
 // jobs. It omits adopted versions, which can be from another job that had the same ID before a restore.
 func (t *Txn) writtenFilesByJob() map[string][]*pb.ArtifactVersion {
 	versions := map[string][]*pb.ArtifactVersion{}
-	for v := range t.versions.recordsWithPrefix([]byte(taskconventions.WrittenFilesPrefix)) {
-		jobID, _, found := taskconventions.ParseWrittenFilesSource(v.Source)
-		if !found || v.Adopted || !taskconventions.IsWrittenFilesArtifact(v.Artifact) {
+	for a := range t.Artifacts() {
+		purpose := PurposeOf(t, a.Name)
+		if purpose.Kind != stored.WrittenFiles || purpose.JobId == "" {
 			continue
 		}
-		for id := range taskconventions.JobAndParents(jobID) {
-			versions[id] = append(versions[id], v)
+		own := slices.DeleteFunc(t.ArtifactVersions(a.Name), (*pb.ArtifactVersion).GetAdopted)
+		for id := range taskconventions.JobAndParents(purpose.JobId) {
+			versions[id] = append(versions[id], own...)
 		}
 	}
 	return versions

@@ -5,7 +5,6 @@ import (
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 )
 
 // This file describes managed copies: the copies of volumes and temporary inputs in the store of a queue.
@@ -51,7 +50,7 @@ func (s *State) VolumeProvenance(v *pb.ArtifactVersion) *pb.VolumeProvenance {
 	if v.Volume == nil {
 		return nil
 	}
-	volume := s.Volume(taskconventions.VolumeOfArtifact(v.Artifact))
+	volume := s.Volume(PurposeOf(s, v.Artifact).VolumeId)
 	return &pb.VolumeProvenance{Definition: volume.GetDefinition(), State: AdoptableVolumeState(v.Volume)}
 }
 

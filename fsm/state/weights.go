@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // ContentIdentity identifies numbered content, such as an artifact version.
@@ -44,12 +45,10 @@ func (s *SavedStep) Identity() []byte {
 	return ContentIdentity(s.Step, digests...)
 }
 
-// WeightsNameInfix follows the service's ID in the result of WeightsArtifact.
-const WeightsNameInfix = ".weights-"
-
 // WeightsArtifact returns the name of the artifact with the weights that a service takes from checkpoints.
 func WeightsArtifact(service *pb.Job) string {
-	return fmt.Sprintf("%s%s%d%s", service.Id, WeightsNameInfix, service.SubmitIndex, service.Serving.GetWeights().GetArtifactSuffix())
+	suffix := service.Serving.GetWeights().GetArtifactSuffix()
+	return fmt.Sprintf("%s%s%d%s", service.Id, taskconventions.WeightsInfix, service.SubmitIndex, suffix)
 }
 
 // RestartsForWeights reports whether a rollout, instead of a reload, changes the weights of a service.

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -34,11 +35,14 @@ func (s *State) WrittenFiles(job *pb.Job, rank int32) (versions []*pb.ArtifactVe
 	return versions
 }
 
-// IsVersionOfUnfinishedJob reports whether v holds written files of a job that has not finished.
-// Such a version does not expire.
+// IsVersionOfUnfinishedJob reports whether v holds written files of a job that has not finished, or is a part of
+// the output of an array that has not finished. Such a version does not expire.
 func (s *State) IsVersionOfUnfinishedJob(v *pb.ArtifactVersion) bool {
-	job := s.Job(v.JobId)
-	return taskconventions.IsWrittenFilesArtifact(v.Artifact) && job != nil && !IsJobFinished(job.State)
+	job := WriterOfFiles(s, v)
+	if v.ArrayPart != nil {
+		job = s.Job(v.Array)
+	}
+	return job != nil && !IsJobFinished(job.State)
 }
 
 // ResultDeletedEvent is the kind of the event that records the deletion of checkpoints or written files.
@@ -58,20 +62,31 @@ func IsPoolWaitOver(n *pb.Node, nowMS int64) bool {
 
 // WrittenFileVersions iterates over the versions of all artifacts with written files.
 func (s *State) WrittenFileVersions() iter.Seq[*pb.ArtifactVersion] {
-	return s.versions.recordsWithPrefix([]byte(taskconventions.WrittenFilesPrefix))
+	return func(yield func(*pb.ArtifactVersion) bool) {
+		for a := range s.Artifacts() {
+			if stored.Purpose(a.Purpose, a.Name, nil).Kind != stored.WrittenFiles {
+				continue
+			}
+			for v := range s.ArtifactVersions(a.Name) {
+				if !yield(v) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // WriterOfFiles returns the job whose tasks have stored v as their written files. It returns nil for any other
 // version, and for an archived job.
-func WriterOfFiles(r TaskReader, v *pb.ArtifactVersion) *pb.Job {
-	if !taskconventions.IsWrittenFilesArtifact(v.Artifact) {
+func WriterOfFiles(r ArtifactReader, v *pb.ArtifactVersion) *pb.Job {
+	purpose := PurposeOf(r, v.Artifact)
+	if purpose.Kind != stored.WrittenFiles {
 		return nil
 	}
 	if !v.Adopted {
 		return r.Job(v.JobId)
 	}
-	id, rank, _ := taskconventions.ParseWrittenFilesSource(v.Source)
-	if job := r.Job(id); job != nil && v.Artifact == WrittenFilesArtifact(job, rank) { // a restore can reuse an ID
+	if job := r.Job(purpose.JobId); job != nil && v.Artifact == WrittenFilesArtifact(job, purpose.Rank) { // a restore can reuse an ID
 		return job
 	}
 	return nil

@@ -189,4 +189,6 @@ const (
 	LastingResults  = 11 // the checkpoints and written files of a finished job do not expire, and an event records each deletion
 	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user
 	LastingNumbers  = 11 // an artifact continues the version numbers of a deleted artifact with the same name
+	Purposes        = 11 // Artifact.purpose
+	ArrayRecords    = 11 // pins, copies, tags and expiry apply to the whole output of an array
 )

@@ -55,17 +55,40 @@ func Index(v *pb.ArtifactVersion) (index int32, ok bool) {
 }
 
 // IsNamedBy reports whether ref, which selects v, stands for the whole output of v's array. An exact
-// version does not, and neither does a tag that a user has given to one version.
+// version does not.
 func IsNamedBy(ref *pb.ArtifactRef, v *pb.ArtifactVersion) bool {
 	isExact := ref.GetVersion() > 0 || len(ref.GetManifestSha256()) > 0
-	isOwnTag := ref.GetTag() == "" || ref.Tag == v.GetArrayPart().GetTag()
-	return HasSeveralParts(v) && !isExact && isOwnTag
+	return HasSeveralParts(v) && !isExact
 }
 
 // HasSeveralParts reports whether v is a part of an output that can have other parts.
 func HasSeveralParts(v *pb.ArtifactVersion) bool {
 	part := v.GetArrayPart()
 	return part != nil && (part.Count > 1 || part.Array != v.Array)
+}
+
+// Records divides the versions of one artifact into the units that users keep and delete. The output of an array,
+// with its reruns, is one record. Any other version is a record of its own. The result keeps the order of versions.
+func Records(versions []*pb.ArtifactVersion) (records [][]*pb.ArtifactVersion) {
+	const unplaced = -1
+	positions := map[string]int{}
+	for _, v := range versions {
+		if v.ArrayPart != nil {
+			positions[ID(v)] = unplaced
+		}
+	}
+	for i, v := range versions {
+		at, isPart := positions[ID(v)]
+		if isPart && at != unplaced {
+			records[at] = append(records[at], v)
+			continue
+		}
+		if isPart {
+			positions[ID(v)] = len(records)
+		}
+		records = append(records, versions[i:i+1:i+1])
+	}
+	return records
 }
 
 // Collect returns the output to which newest belongs, without any later versions. versions are those of the

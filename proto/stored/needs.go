@@ -11,7 +11,7 @@ import (
 // listed here.
 func Needs(a *pb.Assignment) []Ref {
 	var refs []Ref
-	add := func(h *pb.Holding, kind Kind) {
+	add := func(h *pb.Holding, kind pb.ArtifactKind) {
 		if h == nil || h.Stored != nil && h.Stored.Managed == nil { // the node reads a stored checkpoint only from the external store
 			return
 		}
@@ -19,30 +19,30 @@ func Needs(a *pb.Assignment) []Ref {
 		ref.Kind = kind
 		refs = append(refs, ref)
 	}
-	add(a.GetResume(), CheckpointPart)
+	add(a.GetResume(), Data)
 	for _, part := range a.GetResumeParts() {
-		add(part, CheckpointPart)
+		add(part, Data)
 	}
 	for _, in := range a.GetInputs() {
 		add(in.Content, kindOfInput(in))
 	}
 	for _, output := range a.GetArrayOutputs() {
 		for _, part := range output.Parts {
-			add(arrayoutput.Holding(output, part), ArtifactVersion)
+			add(arrayoutput.Holding(output, part), Data)
 		}
 	}
 	for _, part := range a.GetOutputMerge().GetParts() {
 		add(part.Content, WrittenFiles)
 	}
 	for _, v := range a.GetVolumes() {
-		add(v.Content, ArtifactVersion)
+		add(v.Content, Volume)
 	}
 	add(a.GetWeights().GetTarget().GetContent(), Weights)
 	add(a.GetWeights().GetNext().GetContent(), Weights)
 	return refs
 }
 
-func kindOfInput(in *pb.AssignedInput) Kind {
+func kindOfInput(in *pb.AssignedInput) pb.ArtifactKind {
 	switch {
 	case in.Path == taskconventions.WrittenFilesInput:
 		return WrittenFiles
@@ -51,5 +51,5 @@ func kindOfInput(in *pb.AssignedInput) Kind {
 	case in.Use == pb.InputUse_INPUT_USE_ENVIRONMENT:
 		return Environment
 	}
-	return ArtifactVersion
+	return Data
 }

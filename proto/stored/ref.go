@@ -8,26 +8,6 @@ import (
 	"fmt"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
-)
-
-// Kind is the purpose of stored content. Every kind but CheckpointPart is stored as a version of an
-// artifact.
-type Kind uint8
-
-const (
-	// CheckpointPart is the share of one rank in a checkpoint.
-	CheckpointPart Kind = iota
-	// ArtifactVersion is a data set or a model.
-	ArtifactVersion
-	// Weights is a version that a replica serves or loads next.
-	Weights
-	// Code is a snapshot of a project's files.
-	Code
-	// Environment is a built Python environment.
-	Environment
-	// WrittenFiles is the set of files that a task wrote into its private working directory.
-	WrittenFiles
 )
 
 // Key identifies a record of the replicated state. It has the fields of either a checkpoint part or an
@@ -46,7 +26,7 @@ type Key struct {
 // Ref refers to stored content. One artifact version can have different kinds in different tasks, so
 // compare keys to find out whether two references name the same record.
 type Ref struct {
-	Kind Kind
+	Kind pb.ArtifactKind // how a task uses the version; see Needs
 	Key
 	Digest string // SHA-256 of the manifest, as raw bytes
 }
@@ -80,32 +60,19 @@ func (k Key) Wire() *pb.Checkpoint {
 	return &pb.Checkpoint{Artifact: k.Artifact, Epoch: k.Version}
 }
 
-// FromWire returns a reference to the content that a holding describes. Only an assignment shows that a
-// version is used as weights, code or an environment; see Needs.
+// FromWire returns a reference to the content that a holding describes, without a kind.
 func FromWire(c *pb.Checkpoint) Ref {
-	ref := Ref{Key: KeyFromWire(c), Digest: string(c.GetManifestSha256())}
-	switch {
-	case ref.IsPart():
-		ref.Kind = CheckpointPart
-	case taskconventions.IsWrittenFilesArtifact(ref.Artifact):
-		ref.Kind = WrittenFiles
-	default:
-		ref.Kind = ArtifactVersion
-	}
-	return ref
+	return Ref{Key: KeyFromWire(c), Digest: string(c.GetManifestSha256())}
 }
 
 // String describes the content for users.
 func (r Ref) String() string {
-	if taskconventions.IsVolumeArtifact(r.Artifact) {
-		return fmt.Sprintf("version %d of a volume", r.Version)
-	}
-	if taskconventions.IsRoundsArtifact(r.Artifact) {
-		return fmt.Sprintf("part %d of a job's rounds", r.Version)
+	if r.IsPart() {
+		return fmt.Sprintf("the checkpoint of step %d", r.Step)
 	}
 	switch r.Kind {
-	case CheckpointPart:
-		return fmt.Sprintf("the checkpoint of step %d", r.Step)
+	case Volume:
+		return fmt.Sprintf("version %d of a volume", r.Version)
 	case Weights:
 		return fmt.Sprintf("the weights %s@%d", r.Artifact, r.Version)
 	case Code:

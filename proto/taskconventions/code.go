@@ -32,3 +32,6 @@ const EnvironmentRoot = "/run/llmos/env"
 // WorkspaceInput is the path of the input with the project's files from outside the working directory,
 // such as the other members of a uv workspace.
 const WorkspaceInput = ".llmos-workspace"
+
+// WeightsInfix follows the ID of a service in the name of the artifact with the service's weights.
+const WeightsInfix = ".weights-"

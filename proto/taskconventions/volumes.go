@@ -25,8 +25,9 @@ const (
 	VolumeInstalledFile = "installed"
 	// VolumeWorkspaceFile exists in that content if the volume is a workspace. It has the encoded JobSpec.
 	VolumeWorkspaceFile = "workspace"
+	// VolumePrefix starts the name of every artifact with the versions of a volume.
+	VolumePrefix = "_volume."
 
-	volumeArtifactPrefix        = "_volume."
 	defaultVolumeSaveIntervalMS = 5 * 60 * 1000
 )
 
@@ -58,15 +59,4 @@ func VolumeEnvName(volume string) string {
 }
 
 // VolumeArtifact returns the name of the artifact with the stored versions of a volume.
-func VolumeArtifact(volumeID string) string { return volumeArtifactPrefix + volumeID }
-
-// VolumeOfArtifact returns the ID of the volume whose versions an artifact holds, or "".
-func VolumeOfArtifact(artifact string) string {
-	if id, hasPrefix := strings.CutPrefix(artifact, volumeArtifactPrefix); hasPrefix && IsVolumeID(id) {
-		return id
-	}
-	return ""
-}
-
-// IsVolumeArtifact reports whether an artifact holds the versions of a volume.
-func IsVolumeArtifact(name string) bool { return VolumeOfArtifact(name) != "" }
+func VolumeArtifact(volumeID string) string { return VolumePrefix + volumeID }

@@ -49,27 +49,10 @@ func WrittenFilesArtifact(jobID string, submittedMS int64, rank int32, reader st
 	return fmt.Sprintf("%s%x", WrittenFilesPrefix, sum[:writtenFilesHashBytes])
 }
 
-// IsWrittenFilesArtifact reports whether an artifact holds written files. The name alone marks such
-// an artifact, so the artifact stays private if a restored cluster adopts it from a node.
-func IsWrittenFilesArtifact(name string) bool {
-	return len(name) == len(WrittenFilesPrefix)+2*writtenFilesHashBytes && strings.HasPrefix(name, WrittenFilesPrefix)
-}
-
-// WrittenFilesSource returns the source of a version with written files. Only servers set that source, and
-// they authorize a read through the job that it names.
+// WrittenFilesSource describes the origin of a version with written files.
 func WrittenFilesSource(jobID string, rank int32) string {
 	return fmt.Sprintf("job %s, rank %d", jobID, rank)
 }
 
-// ParseWrittenFilesSource reverses WrittenFilesSource.
-func ParseWrittenFilesSource(source string) (jobID string, rank int32, found bool) {
-	_, err := fmt.Sscanf(strings.Replace(source, ",", " ,", 1), "job %s , rank %d", &jobID, &rank)
-	return jobID, rank, err == nil
-}
-
 // TaskSnapshotPrefix follows the queue in the name of a code snapshot that a task has taken of its own directory.
 const TaskSnapshotPrefix = "/code/from-task."
-
-// IsTaskSnapshotArtifact reports whether an artifact holds such snapshots. They include the task's written
-// files, and so have the same readers.
-func IsTaskSnapshotArtifact(name string) bool { return strings.Contains(name, TaskSnapshotPrefix) }

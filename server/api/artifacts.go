@@ -7,12 +7,16 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
+	"llmos/proto/arrayoutput"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/server/auth"
 )
 
-// ListArtifacts returns the artifacts that the caller may see, with all versions.
+// ListArtifacts returns the artifacts that the caller may see, with all versions. It omits the internal
+// artifacts unless the caller requests them.
 func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifactsRequest) (*pb.ListArtifactsResponse, error) {
 	st, err := s.readState(ctx, req.GetStale())
 	if err != nil {
@@ -24,7 +28,7 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 		if err != nil {
 			return nil, err
 		}
-		return listVersions(st, a, req)
+		return listVersions(st, withPurpose(st, a), req)
 	}
 	queue, err := auth.ResolveActingQueue(ctx, req.GetAsQueue(), access.ViewArtifacts)
 	if err != nil {
@@ -36,6 +40,10 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 	}
 	for a := range st.Artifacts() {
 		if a.Name <= req.GetAfter() || !auth.IsArtifactListed(ctx, a, queue) {
+			continue
+		}
+		a = withPurpose(st, a)
+		if stored.IsInternal(a.Purpose.Kind) && (!req.GetInternal() || s.authorizeWrittenFiles(ctx, st, a.Name) != nil) {
 			continue
 		}
 		if resp.More = len(resp.Artifacts) == limit; resp.More {
@@ -50,9 +58,26 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 	return resp, nil
 }
 
+// withPurpose returns a, or a copy with a purpose if the state version records none.
+func withPurpose(st *state.State, a *pb.Artifact) *pb.Artifact {
+	if a.Purpose == nil {
+		a = state.CopyArtifact(a)
+		a.Purpose = state.PurposeOf(st, a.Name)
+	}
+	return a
+}
+
+// wholeArrayID returns the ID of the array to whose whole output a change of v applies, or "". v may be nil.
+func wholeArrayID(st *state.State, v *pb.ArtifactVersion) string {
+	if !arrayoutput.HasSeveralParts(v) || !st.Supports(stateversion.ArrayRecords) {
+		return ""
+	}
+	return arrayoutput.ID(v)
+}
+
 func versionsInUse(st *state.State, versions []*pb.ArtifactVersion) (numbers []uint64) {
 	for _, v := range versions {
-		if st.IsVersionInUse(v) {
+		if st.IsVersionInUse(v) || v.ArrayPart != nil && st.IsVersionOfUnfinishedJob(v) {
 			numbers = append(numbers, v.Version)
 		}
 	}
@@ -129,10 +154,12 @@ func (s *clusterService) ChangeArtifact(ctx context.Context, req *pb.ChangeArtif
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ChangeArtifactResponse{Index: res.Index, Version: res.Version}, nil
+	st := s.b.LocalState()
+	array := wholeArrayID(st, st.ArtifactVersion(change.Artifact.Name, res.Version))
+	return &pb.ChangeArtifactResponse{Index: res.Index, Version: res.Version, ArrayJobId: array}, nil
 }
 
-// RemoveArtifact removes one version of an artifact, or the whole artifact.
+// RemoveArtifact removes one version of an artifact, the output of an array, or the whole artifact.
 func (s *clusterService) RemoveArtifact(ctx context.Context, req *pb.RemoveArtifactRequest) (*pb.RemoveArtifactResponse, error) {
 	queue, err := auth.AuthorizeArtifactChange(ctx, s.b.LocalState(), req.GetArtifact(), req.GetAsQueue())
 	if err == nil {
@@ -141,12 +168,17 @@ func (s *clusterService) RemoveArtifact(ctx context.Context, req *pb.RemoveArtif
 	if err != nil {
 		return nil, err
 	}
+	before := s.b.LocalState()
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_RemoveArtifact{RemoveArtifact: &pb.RemoveArtifact{
 		Artifact: req.GetArtifact(), All: req.GetAll(), User: callerUserID(ctx), AsQueue: queue}}})
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RemoveArtifactResponse{Index: res.Index, Version: res.Version}, nil
+	resp := &pb.RemoveArtifactResponse{Index: res.Index, Version: res.Version}
+	if v := before.ArtifactVersion(req.Artifact.Name, res.Version); arrayoutput.IsNamedBy(req.Artifact, v) {
+		resp.ArrayJobId = wholeArrayID(before, v)
+	}
+	return resp, nil
 }
 
 // PreparePush picks the node to which the client should upload content. It prefers a node that
@@ -282,6 +314,10 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	if err != nil {
 		return nil, err
 	}
+	purpose, err := requestedPurpose(req)
+	if err != nil {
+		return nil, err
+	}
 	statContent := s.statUploadedContent
 	if req.CheckpointJob != "" {
 		statContent = s.statCheckpoint
@@ -296,6 +332,9 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
 			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}
 	publish.Limit = auth.FromContext(ctx).UserRecord().Limit()
+	if before.Supports(stateversion.Purposes) {
+		publish.Purpose = purpose
+	}
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
 	if err != nil {
 		return nil, err
@@ -304,6 +343,25 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		s.verifyOtherCopies(ctx, before, req.Name, req.ManifestSha256, node.Id)
 	}
 	return &pb.PublishArtifactResponse{Index: res.Index, Version: res.Version}, nil
+}
+
+// requestedPurpose returns the purpose of the artifact that req would create. It returns nil for a temporary version
+// without a kind, whose purpose the state machine derives.
+func requestedPurpose(req *pb.PublishArtifactRequest) (*pb.ArtifactPurpose, error) {
+	kinds := []pb.ArtifactKind{stored.Data}
+	if req.KeepMs > 0 {
+		kinds = append(kinds, stored.Import, stored.Code, stored.TaskCode)
+	}
+	switch {
+	case slices.Contains(kinds, req.Kind):
+		return &pb.ArtifactPurpose{Kind: req.Kind}, nil
+	case req.Kind != pb.ArtifactKind_ARTIFACT_KIND_UNSPECIFIED:
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot publish a version of the kind %s", req.Kind).
+			Hint("omit the kind; only a temporary version can be an import or code").At("kind", 0)
+	case req.KeepMs > 0:
+		return nil, nil
+	}
+	return &pb.ArtifactPurpose{Kind: stored.Data}, nil
 }
 
 // statUploadedContent describes the content that req names by its node and digest.

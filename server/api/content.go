@@ -11,7 +11,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 	"llmos/server/auth"
 )
 
@@ -100,7 +100,7 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	find := s.findReadableVersion
 	if req.GetCheckpointJob() != "" {
 		find = findReadableCheckpoint
-	} else if taskconventions.IsVolumeArtifact(req.GetArtifact().GetName()) {
+	} else if state.PurposeOf(st, req.GetArtifact().GetName()).Kind == stored.Volume {
 		find = findReadableVolumeVersion
 	}
 	content, err := find(ctx, st, req)

@@ -13,7 +13,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 	"llmos/server/auth"
 )
 
@@ -45,7 +45,7 @@ func uploaderID(ctx context.Context) string {
 // canReuseContent reports whether a user may publish an artifact's content without sending it. Written files
 // are excluded, because their job decides who may read them.
 func canReuseContent(user *access.User, a *pb.Artifact) bool {
-	return !taskconventions.IsWrittenFilesArtifact(a.GetName()) && access.CanReadArtifact(user, a)
+	return stored.Purpose(a.GetPurpose(), a.GetName(), nil).Kind != stored.WrittenFiles && access.CanReadArtifact(user, a)
 }
 
 // readableVersionsWithContent iterates over the artifact versions with the given digest that the

@@ -10,7 +10,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 	"llmos/server/auth"
 )
 
@@ -120,19 +120,16 @@ func tasksToAuthorize(st *state.State, job *pb.Job, rank int32) (tasks []*pb.Tas
 // authorizeWrittenFiles returns an error if an artifact has the written files of a task that the caller may
 // not see inside. It accepts every other artifact.
 func (s *clusterService) authorizeWrittenFiles(ctx context.Context, live *state.State, artifact string) error {
-	if !taskconventions.IsWrittenFilesArtifact(artifact) || isClusterOperator(ctx) && auth.FromContext(ctx).TaskID() == "" {
+	purpose := state.PurposeOf(live, artifact)
+	if purpose.Kind != stored.WrittenFiles || isClusterOperator(ctx) && auth.FromContext(ctx).TaskID() == "" {
 		return nil
 	}
-	for v := range live.ArtifactVersions(artifact) { // all versions have the same source
-		jobID, rank, found := taskconventions.ParseWrittenFilesSource(v.Source)
-		if !found {
-			break
+	if purpose.JobId != "" {
+		_, job, err := s.findJobForFiles(ctx, live, purpose.JobId, purpose.Rank)
+		isMissing := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND || err == nil && job.Id != purpose.JobId
+		if !isMissing {
+			return err
 		}
-		_, job, err := s.findJobForFiles(ctx, live, jobID, rank)
-		if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND || err == nil && job.Id != jobID {
-			break
-		}
-		return err
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact %q", artifact).Hint("to download the files of a job, run: llmos pull JOB")
 }

@@ -9,6 +9,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 func withOutput(spec *pb.JobSpec, artifact string) *pb.JobSpec {
@@ -127,5 +128,43 @@ func TestNodeListNamesTasksOnlyToNodeOperators(t *testing.T) {
 		if got := strings.Count(nodes.String(), "merger"); err != nil || got != want {
 			t.Errorf("ListNodes() as %s names %d tasks (error: %v), want %d", user, got, err, want)
 		}
+	}
+}
+
+func TestListingHasInternalArtifactsOnlyOnRequest(t *testing.T) {
+	c := newTeamCluster(t)
+	c.pushArtifact("rita", "red/code/data-01234567", "red")
+	for name, kind := range map[string]pb.ArtifactKind{"code": stored.Code, "import": stored.Import, "private": stored.TaskCode} {
+		digest := sha256.Sum256([]byte(name))
+		publish := &pb.PublishArtifact{NodeId: "n-1", User: "rita", AsQueue: "red", Queue: "red", Purpose: &pb.ArtifactPurpose{Kind: kind}}
+		publish.Version = &pb.ArtifactVersion{Artifact: name, ManifestSha256: digest[:], ContentName: "x", KeepMs: 1000}
+		c.mustApply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
+	}
+	for _, tc := range []struct {
+		user     string
+		internal bool
+		want     string
+	}{
+		{"rita", false, "import red/code/data-01234567"},
+		{"rita", true, "code import private red/code/data-01234567"},
+		{"ralf", true, "code import red/code/data-01234567"},
+		{"bea", true, ""},
+	} {
+		list, err := c.clusterClient(tc.user).ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Internal: tc.internal})
+		var names []string
+		for _, view := range list.GetArtifacts() {
+			names = append(names, view.Artifact.Name)
+		}
+		if got := strings.Join(names, " "); err != nil || got != tc.want {
+			t.Errorf("ListArtifacts(internal: %t) as %s = %q, %v; want %q", tc.internal, tc.user, got, err, tc.want)
+		}
+	}
+}
+
+func TestClientCannotPublishTheKindsOfServers(t *testing.T) {
+	c := newTeamCluster(t)
+	for _, kind := range []pb.ArtifactKind{stored.Volume, stored.Rounds, stored.WrittenFiles, stored.Weights, stored.Environment, 99} {
+		_, err := c.clusterClient("rita").PublishArtifact(c.ctx, &pb.PublishArtifactRequest{Name: "x", KeepMs: 1000, Kind: kind})
+		c.wantError(err, pb.ErrorKind_ERROR_KIND_INVALID, "cannot publish a version of the kind")
 	}
 }

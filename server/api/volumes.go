@@ -215,7 +215,7 @@ func (s *clusterService) changeVolumeAndView(ctx context.Context, change *pb.Cha
 
 // findReadableVolumeVersion returns the content that req names by the artifact of a volume.
 func findReadableVolumeVersion(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {
-	v, err := findVolume(ctx, st, taskconventions.VolumeOfArtifact(req.Artifact.Name), "")
+	v, err := findVolume(ctx, st, state.PurposeOf(st, req.Artifact.Name).VolumeId, "")
 	if err != nil {
 		return nil, err
 	}

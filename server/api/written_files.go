@@ -12,9 +12,11 @@ import (
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
 	"llmos/server/auth"
@@ -284,6 +286,9 @@ func (c *fileCollector) publish(ctx context.Context, nodeID string, v *pb.Artifa
 	v.Source = taskconventions.WrittenFilesSource(c.job.Id, c.rank)
 	v.Copies, v.KeepMs = 1, collectedFilesRetention.Milliseconds()
 	publish := &pb.PublishArtifact{NodeId: nodeID, User: user, AsQueue: queue, Queue: queue, Version: v}
+	if c.live.Supports(stateversion.Purposes) {
+		publish.Purpose = &pb.ArtifactPurpose{Kind: stored.WrittenFiles, JobId: c.job.Id, Rank: c.rank}
+	}
 	res, err := c.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
 	if err != nil {
 		return err

@@ -8,11 +8,12 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"llmos/fsm/state"
 	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/subjobs"
-	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
 )
 
@@ -77,7 +78,7 @@ func (s *pullStream) record(req *pb.ReadContentRequest) {
 	if !s.w.pulls.startsPull(pullKey{l.Actor, l.Address, l.Job, l.Object}, req.GetManifest(), s.w.now()) {
 		return
 	}
-	if job, _, found := taskconventions.ParseWrittenFilesSource(v.GetSource()); found && taskconventions.IsWrittenFilesArtifact(v.Artifact) {
+	if job := writerOf(st, v.GetArtifact()); job != "" {
 		if l.Job != "" {
 			l.Object += " for job " + l.Job
 		}
@@ -85,6 +86,14 @@ func (s *pullStream) record(req *pb.ReadContentRequest) {
 		l.Queue = st.Artifact(v.Artifact).GetQueue()
 	}
 	s.w.log.RecordCall(l)
+}
+
+// writerOf returns the ID of the job whose written files an artifact holds, or "".
+func writerOf(st *state.State, artifact string) string {
+	if purpose := state.PurposeOf(st, artifact); purpose.Kind == stored.WrittenFiles {
+		return purpose.JobId
+	}
+	return ""
 }
 
 // recordWrittenFileInputs records a line under each job whose written files a submitted job gets as an
@@ -105,7 +114,7 @@ func (i *callInterceptor) recordWrittenFileInputs(ctx context.Context, method st
 		for _, role := range subjobs.Roles(job.GetSpec()) {
 			for _, in := range role.Inputs {
 				name := in.GetArtifact().GetName()
-				if !taskconventions.IsWrittenFilesArtifact(name) || recorded[name] {
+				if writerOf(i.server.LocalState(), name) == "" || recorded[name] {
 					continue
 				}
 				if recorded == nil {
@@ -120,12 +129,11 @@ func (i *callInterceptor) recordWrittenFileInputs(ctx context.Context, method st
 
 func (i *callInterceptor) recordWrittenFileInput(ctx context.Context, method string, ref *pb.ArtifactRef) {
 	st := i.server.LocalState()
-	job, _, found := taskconventions.ParseWrittenFilesSource(st.FindArtifactVersion(ref).GetSource())
-	if !found {
+	if st.FindArtifactVersion(ref) == nil {
 		return
 	}
 	l := i.newCallLine(ctx, method)
-	l.Job, l.Queue = job, st.Artifact(ref.Name).GetQueue()
+	l.Job, l.Queue = writerOf(st, ref.Name), st.Artifact(ref.Name).GetQueue()
 	l.Object = jobspec.FormatArtifact(ref) + " as an input"
 	l.Outcome = outcomeName(fault.Kind(nil))
 	i.log.RecordCall(l)

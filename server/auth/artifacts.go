@@ -8,7 +8,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 )
 
 func canSeeArtifact(ctx context.Context, a *pb.Artifact) bool {
@@ -17,7 +17,7 @@ func canSeeArtifact(ctx context.Context, a *pb.Artifact) bool {
 
 // IsArtifactListed reports whether an artifact is in the list of a caller who acts in queue.
 func IsArtifactListed(ctx context.Context, a *pb.Artifact, queue string) bool {
-	return state.CanUseArtifact(a, FromContext(ctx).UserID(), queue) && canSeeArtifact(ctx, a) && !taskconventions.IsWrittenFilesArtifact(a.Name)
+	return state.CanUseArtifact(a, FromContext(ctx).UserID(), queue) && canSeeArtifact(ctx, a)
 }
 
 // AuthorizeArtifactRead returns an error unless the caller may read the files of a visible
@@ -103,7 +103,7 @@ func AuthorizeArtifactWrite(ctx context.Context, st *state.State, name, asQueue 
 	}
 	a, owner := st.Artifact(name), state.QueueOfArtifactName(st, name)
 	switch {
-	case taskconventions.IsWrittenFilesArtifact(name):
+	case state.PurposeOf(st, name).Kind == stored.WrittenFiles:
 		return "", fault.From(fault.Of(state.WrittenFilesNameError(name))).At("name", 0)
 	case a != nil && canSeeArtifact(ctx, a):
 		return queue, authorizeArtifactUpdate(ctx, a)

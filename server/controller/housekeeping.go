@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"llmos/fsm/state"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -188,19 +189,30 @@ func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string)
 // all versions of its artifact.
 const maxExpiredVersionsPerCollect = 128
 
-// findExpiredVersions returns the temporary artifact versions that can be deleted.
+// findExpiredVersions returns one version of each temporary record that can be deleted.
 func (c *Controller) findExpiredVersions() (refs []*pb.ArtifactRef) {
 	now := c.wallClockMS()
 	lasting := c.lastingWrittenVersions(maxOldWrittenVersions)
-	for v := range c.st.ArtifactVersions("") {
+	isKept := func(v *pb.ArtifactVersion) bool {
 		isExpired := state.IsVersionExpired(v, now) && !lasting[v] || c.hasLeftVolumeHistory(v, now)
-		if !isExpired || v.Pin != nil || c.st.IsVersionInUse(v) || c.st.IsVersionOfUnfinishedJob(v) ||
+		return !isExpired || v.Pin != nil || c.st.IsVersionInUse(v) || c.st.IsVersionOfUnfinishedJob(v) ||
 			state.IsFromBestRun(c.st, v) ||
-			slices.ContainsFunc(c.st.Artifact(v.Artifact).GetTags(), func(t *pb.ArtifactTag) bool { return t.Version == v.Version }) {
+			slices.ContainsFunc(c.st.Artifact(v.Artifact).GetTags(), func(t *pb.ArtifactTag) bool { return t.Version == v.Version })
+	}
+	var last string // the artifact whose records were checked last
+	for v := range c.st.ArtifactVersions("") {
+		if v.Artifact == last || isKept(v) {
 			continue
 		}
-		if refs = append(refs, &pb.ArtifactRef{Name: v.Artifact, Version: v.Version}); len(refs) == maxExpiredVersionsPerCollect {
-			break
+		last = v.Artifact
+		for _, record := range arrayoutput.Records(slices.Collect(c.st.ArtifactVersions(last))) {
+			if slices.ContainsFunc(record, isKept) {
+				continue
+			}
+			ref := &pb.ArtifactRef{Name: last, Version: record[len(record)-1].Version}
+			if refs = append(refs, ref); len(refs) == maxExpiredVersionsPerCollect {
+				return refs
+			}
 		}
 	}
 	return refs

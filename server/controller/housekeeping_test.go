@@ -104,3 +104,30 @@ func TestCleanupSelectsOnlyExpiredTemporaryVersions(t *testing.T) {
 		t.Errorf("findExpiredVersions() = %v, want only code@1", got)
 	}
 }
+
+func TestArrayOutputExpiresAsAWhole(t *testing.T) {
+	const now = 100 * dayMS
+	x := state.Begin(state.New(), 1, now)
+	x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: fsm.StateVersion})
+	x.PutArtifact(&pb.Artifact{Name: "tokens", Tags: []*pb.ArtifactTag{{Name: "v1", Version: 6}}})
+	arrays := []string{"old-1", "recent-1", "tagged-1", "running-1"}
+	for i := range 2 * len(arrays) {
+		array := arrays[i/2]
+		v := &pb.ArtifactVersion{Artifact: "tokens", Version: uint64(i + 1), KeepMs: dayMS, Array: array}
+		v.JobId = state.ChildJobID(array, int32(i%2))
+		v.ArrayPart = &pb.ArrayPart{Array: array, Count: 2}
+		if v.Version == 4 {
+			v.UsedMs = now
+		}
+		x.PutArtifactVersion(v)
+	}
+	running := &pb.Job{Id: "running-1", Spec: &pb.JobSpec{Name: "running"}, State: pb.JobState_JOB_STATE_PENDING}
+	running.SubmitIndex = 1
+	running.SubmitOrdinal = x.NextSubmitOrdinal()
+	if f := x.PutJob(running); f != nil {
+		t.Fatalf("PutJob() = %v, want no fault", f)
+	}
+	if got := New(Config{}, x.Commit(), 0).findExpiredVersions(); len(got) != 1 || got[0].Version != 2 {
+		t.Errorf("findExpiredVersions() = %v, want only tokens@2, the newest part of old-1", got)
+	}
+}

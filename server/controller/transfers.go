@@ -12,7 +12,6 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
-	"llmos/proto/taskconventions"
 	"llmos/server/replication"
 )
 
@@ -222,7 +221,7 @@ func (c *Controller) sendRoutes(orders []replication.SourceAssignment) {
 // versions of the same artifact.
 func (c *Controller) deltaBases(s *session, digest []byte) [][]byte {
 	wanted, ok := c.findWantedContent(s, string(digest))
-	if !ok || taskconventions.IsRoundsArtifact(wanted.Artifact) { // the parts of rounds do not resemble each other
+	if !ok || state.PurposeOf(c.st, wanted.Artifact).Kind == stored.Rounds { // the parts of rounds do not resemble each other
 		return nil
 	}
 	var bases [][]byte

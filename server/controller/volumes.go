@@ -239,5 +239,5 @@ func (c *Controller) hasLeftVolumeHistory(version *pb.ArtifactVersion, nowMS int
 	if !state.HasLeftVolumeHistory(version, nowMS) {
 		return false
 	}
-	return state.CanPruneVolumeVersion(c.st, c.st.Volume(taskconventions.VolumeOfArtifact(version.Artifact)), version)
+	return state.CanPruneVolumeVersion(c.st, c.st.Volume(state.PurposeOf(c.st, version.Artifact).VolumeId), version)
 }

@@ -13,6 +13,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 )
@@ -69,7 +70,9 @@ func (r *Resolver) importInput(ctx context.Context, spec *pb.JobSpec, role *pb.R
 			if actual := DescribeOmittedFiles(last); actual != notice && actual != "" { // another node downloaded the files
 				r.Reporter.Warn(actual)
 			}
-			ref, err = r.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source})
+			req := &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source}
+			req.Kind = stored.Import
+			ref, err = r.publishInput(ctx, queue, req)
 			return err
 		})
 	}

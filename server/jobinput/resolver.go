@@ -17,6 +17,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
 	"llmos/server/auth"
@@ -165,7 +166,9 @@ func (r *Resolver) resolveNumberedInput(ctx context.Context, queue string, ref *
 func (r *Resolver) checkpointInput(ctx context.Context, queue, job string, ref *pb.ArtifactRef) (*pb.ArtifactRef, error) {
 	step := int64(ref.Version)
 	if !r.DryRun {
-		return r.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: jobspec.QueueArtifactName(queue, "checkpoints/"+ref.Name), CheckpointJob: job, CheckpointStep: step})
+		name := jobspec.QueueArtifactName(queue, "checkpoints/"+ref.Name)
+		req := &pb.PublishArtifactRequest{Name: name, Kind: stored.Data, CheckpointJob: job, CheckpointStep: step}
+		return r.publishInput(ctx, queue, req)
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()

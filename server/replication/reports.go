@@ -7,7 +7,6 @@ import (
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
-	"llmos/proto/taskconventions"
 )
 
 // This file converts the content reports of agents to commands, and interprets the results.
@@ -75,7 +74,7 @@ func IsObsolete(content *state.ContentIndex, k *pb.Checkpoint) bool {
 	st := content.State()
 	if k.Artifact != "" {
 		// llmos pull gets the original files from the node, unless a restore has lost the task.
-		isWritten := k.JobId != "" && taskconventions.IsWrittenFilesArtifact(k.Artifact)
+		isWritten := k.JobId != "" && state.PurposeOf(st, k.Artifact).Kind == stored.WrittenFiles
 		return isWritten && !compat.ClusterGeneration(st.Cluster()).IsEarlierEpoch(k.Epoch)
 	}
 	if st.Job(k.JobId) == nil {

@@ -9,7 +9,6 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
-	"llmos/proto/taskconventions"
 )
 
 // versionsPerPeer is the number of consecutive versions from different jobs that share their second node.
@@ -131,7 +130,7 @@ func (p *Planner) searchNearPrevious(v *pb.ArtifactVersion, targets replicaTarge
 
 // previousVersion returns the existing version that precedes v, or nil.
 func (p *Planner) previousVersion(v *pb.ArtifactVersion) *pb.ArtifactVersion {
-	if volume := p.st.Volume(taskconventions.VolumeOfArtifact(v.Artifact)); volume != nil {
+	if volume := p.st.Volume(state.PurposeOf(p.st, v.Artifact).VolumeId); volume != nil {
 		return p.st.ArtifactVersion(v.Artifact, volume.PreviousVersion)
 	}
 	for previous := range p.st.ArtifactVersionsBefore(v.Artifact, v.Version) {

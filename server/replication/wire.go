@@ -103,6 +103,7 @@ func (p *Planner) versionWithProvenance(v *pb.ArtifactVersion, artifact *pb.Arti
 			Source:     v.Source,
 			Copies:     v.Copies,
 			Volume:     p.st.VolumeProvenance(v),
+			Purpose:    artifact.Purpose,
 		}
 	}
 	return content

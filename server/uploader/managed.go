@@ -2,12 +2,11 @@ package uploader
 
 import (
 	"slices"
-	"strings"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
-	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/subjobs"
 	"llmos/proto/taskconventions"
 )
@@ -73,7 +72,7 @@ func (p *planner) addVolume(v *pb.Volume) {
 
 // addTemporaryInput adds v if an unfinished job cannot start without v. An import can be downloaded again.
 func (p *planner) addTemporaryInput(v *pb.ArtifactVersion) {
-	if v.KeepMs == 0 || strings.HasPrefix(v.Source, importsource.VerifiedPrefix) {
+	if v.KeepMs == 0 || state.PurposeOf(p.st, v.Artifact).Kind == stored.Import {
 		return
 	}
 	for id := range p.st.JobsUsingArtifact(v.Artifact, v.Version) {

@@ -10,8 +10,8 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
-	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 )
 
 func putClusterWithStore(t *testing.T, txn *state.Txn) {
@@ -43,11 +43,11 @@ func TestCodeIsUploadedForJobAndSweptAfterExpiry(t *testing.T) {
 		}
 	}
 	code := &pb.ArtifactVersion{Artifact: "code", Version: 1, KeepMs: 1, NodeIds: []string{"n-a"}}
-	model := &pb.ArtifactVersion{Artifact: "model", Version: 1, KeepMs: 1, NodeIds: []string{"n-a"},
-		Source: importsource.VerifiedPrefix + "m"}
+	model := &pb.ArtifactVersion{Artifact: "model", Version: 1, KeepMs: 1, NodeIds: []string{"n-a"}}
 	step(func(txn *state.Txn) {
 		putClusterWithStore(t, txn)
 		txn.PutArtifactVersion(code)
+		txn.PutArtifact(&pb.Artifact{Name: "model", Purpose: &pb.ArtifactPurpose{Kind: stored.Import}})
 		txn.PutArtifactVersion(model)
 	}, `"" sweep=true`)
 	step(func(txn *state.Txn) {

@@ -178,11 +178,13 @@ func TestRerunOfListedIndicesCompletesTheWholeArray(t *testing.T) {
 		t.Errorf("the download has %s, want %s", got, want)
 	}
 	mustRun(t, c, "data", "tag", "tokens", "prod")
-	for _, args := range [][]string{{"data", "pull", "tokens:prod", t.TempDir()}, {"run", "--wait", "--input", "tokens:prod", "--", "true"}} {
-		if r := runCLI(t, c, args...); r.code != 0 || !strings.Contains(r.stdout+r.stderr, "one index of a job array") {
-			t.Errorf("llmos %s with the tag of one version: %v, want a warning", args[0], r)
-		}
+	mustRun(t, c, "data", "rm", "--match", "tok*", "--yes")
+	tagged := t.TempDir()
+	mustRun(t, c, "data", "pull", "tokens:prod", tagged)
+	if got, want := listFileTexts(t, tagged), listFileTexts(t, dir); got != want {
+		t.Errorf("the download by tag has %s, want %s", got, want)
 	}
+	mustRun(t, c, "run", "--wait", "--input", "tokens:prod", "--", "sh", "-c", `cd "$LLMOS_INPUTS/tokens" && cat a0 a1 a2`)
 }
 
 func TestPendingJobReadsTheRerunOfUnreachableIndices(t *testing.T) {

@@ -81,7 +81,8 @@ func (p *Preparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, local *
 			p.Notify("%s", notice)
 		}
 	}()
-	dir, what, name := local.dir, "the working directory", p.currentTask(ctx).artifactName(upload.queue, local.dir)
+	dir, what := local.dir, "the working directory"
+	name, kind := p.currentTask(ctx).snapshotArtifact(upload.queue, local.dir)
 	if snapshot == local.Workspace {
 		const maxPathsShown = 5
 		dir, what, name = local.WorkspaceDir, "the project's files in", name+"-workspace"
@@ -105,6 +106,7 @@ func (p *Preparer) uploadSnapshot(ctx context.Context, spec *pb.JobSpec, local *
 		return nil, clienttransfer.WrapPushError(dir, err)
 	}
 	req := &pb.PublishArtifactRequest{Name: name, AsQueue: upload.queue, Queue: upload.queue, KeepMs: taskconventions.SnapshotRetention.Milliseconds()}
+	req.Kind = kind
 	sent, err := transfer.Send(ctx, dir, files, req)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 
 	"llmos/cmd/llmos/project"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 	"llmos/server/jobspec"
 )
@@ -66,19 +67,19 @@ func (t *submittingTask) hasWorkspace() bool {
 	return slices.ContainsFunc(t.role.GetInputs(), isWorkspace)
 }
 
-// artifactName returns the artifact for the snapshots of dir. The tasks of all users can have the same
+// snapshotArtifact returns the artifact for the snapshots of dir. The tasks of all users can have the same
 // path, so the name for a private directory depends on the owner and on the task's code instead.
-func (t *submittingTask) artifactName(queue, dir string) string {
+func (t *submittingTask) snapshotArtifact(queue, dir string) (string, pb.ArtifactKind) {
 	name, isPrivate := t.dir.Locate(dir)
 	if !isPrivate {
-		return SnapshotArtifactName(queue, dir)
+		return SnapshotArtifactName(queue, dir), stored.Code
 	}
 	origin := t.job.GetUser() + " " + t.input(pb.InputUse_INPUT_USE_CODE).GetArtifact().GetName()
-	prefix := taskconventions.TaskSnapshotPrefix
+	base := snapshotBaseName(origin, path.Join("task", name))
 	if t.job.GetLimit().GetOtherAuthor() { // such a task could not read its owner's private artifacts
-		prefix = snapshotPrefix
+		return queue + snapshotPrefix + base, stored.Code
 	}
-	return queue + prefix + snapshotBaseName(origin, path.Join("task", name))
+	return queue + taskconventions.TaskSnapshotPrefix + base, stored.TaskCode
 }
 
 // requestFilter selects the files of dir that distinguish two requests, or returns nil for all files. A

@@ -24,6 +24,79 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ArtifactKind is the kind of an artifact's content. Users make data and imports. llmos makes the other
+// kinds, which are internal.
+type ArtifactKind int32
+
+const (
+	ArtifactKind_ARTIFACT_KIND_UNSPECIFIED ArtifactKind = 0
+	ArtifactKind_ARTIFACT_KIND_DATA        ArtifactKind = 1 // A push, a job's output, or a checkpoint that is an input.
+	ArtifactKind_ARTIFACT_KIND_IMPORT      ArtifactKind = 2 // A job's input that a node has downloaded from a URL.
+	ArtifactKind_ARTIFACT_KIND_CODE        ArtifactKind = 3 // Snapshots of a project's files.
+	// Snapshots that a task has taken of its own directory. Only the owner and operators can read them.
+	ArtifactKind_ARTIFACT_KIND_TASK_CODE     ArtifactKind = 4
+	ArtifactKind_ARTIFACT_KIND_ENVIRONMENT   ArtifactKind = 5 // A built environment, or the wheels of builds.
+	ArtifactKind_ARTIFACT_KIND_WRITTEN_FILES ArtifactKind = 6 // Files that one rank of a job has written.
+	ArtifactKind_ARTIFACT_KIND_VOLUME        ArtifactKind = 7 // The versions of a volume.
+	ArtifactKind_ARTIFACT_KIND_WEIGHTS       ArtifactKind = 8 // Weights that a service has taken from checkpoints.
+	ArtifactKind_ARTIFACT_KIND_ROUNDS        ArtifactKind = 9 // The rounds of a job that trains across sites.
+)
+
+// Enum value maps for ArtifactKind.
+var (
+	ArtifactKind_name = map[int32]string{
+		0: "ARTIFACT_KIND_UNSPECIFIED",
+		1: "ARTIFACT_KIND_DATA",
+		2: "ARTIFACT_KIND_IMPORT",
+		3: "ARTIFACT_KIND_CODE",
+		4: "ARTIFACT_KIND_TASK_CODE",
+		5: "ARTIFACT_KIND_ENVIRONMENT",
+		6: "ARTIFACT_KIND_WRITTEN_FILES",
+		7: "ARTIFACT_KIND_VOLUME",
+		8: "ARTIFACT_KIND_WEIGHTS",
+		9: "ARTIFACT_KIND_ROUNDS",
+	}
+	ArtifactKind_value = map[string]int32{
+		"ARTIFACT_KIND_UNSPECIFIED":   0,
+		"ARTIFACT_KIND_DATA":          1,
+		"ARTIFACT_KIND_IMPORT":        2,
+		"ARTIFACT_KIND_CODE":          3,
+		"ARTIFACT_KIND_TASK_CODE":     4,
+		"ARTIFACT_KIND_ENVIRONMENT":   5,
+		"ARTIFACT_KIND_WRITTEN_FILES": 6,
+		"ARTIFACT_KIND_VOLUME":        7,
+		"ARTIFACT_KIND_WEIGHTS":       8,
+		"ARTIFACT_KIND_ROUNDS":        9,
+	}
+)
+
+func (x ArtifactKind) Enum() *ArtifactKind {
+	p := new(ArtifactKind)
+	*p = x
+	return p
+}
+
+func (x ArtifactKind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ArtifactKind) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_artifact_proto_enumTypes[0].Descriptor()
+}
+
+func (ArtifactKind) Type() protoreflect.EnumType {
+	return &file_llmos_v1_artifact_proto_enumTypes[0]
+}
+
+func (x ArtifactKind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ArtifactKind.Descriptor instead.
+func (ArtifactKind) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{0}
+}
+
 // InputLayout selects where a task finds the files of an array's indices.
 type InputLayout int32
 
@@ -58,11 +131,11 @@ func (x InputLayout) String() string {
 }
 
 func (InputLayout) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[0].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[1].Descriptor()
 }
 
 func (InputLayout) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[0]
+	return &file_llmos_v1_artifact_proto_enumTypes[1]
 }
 
 func (x InputLayout) Number() protoreflect.EnumNumber {
@@ -71,7 +144,7 @@ func (x InputLayout) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InputLayout.Descriptor instead.
 func (InputLayout) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{0}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
 }
 
 // InputShard selects the files of an input that each task receives.
@@ -105,11 +178,11 @@ func (x InputShard) String() string {
 }
 
 func (InputShard) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[1].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[2].Descriptor()
 }
 
 func (InputShard) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[1]
+	return &file_llmos_v1_artifact_proto_enumTypes[2]
 }
 
 func (x InputShard) Number() protoreflect.EnumNumber {
@@ -118,7 +191,7 @@ func (x InputShard) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InputShard.Descriptor instead.
 func (InputShard) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
 }
 
 // InputUse selects how a task receives an input.
@@ -156,11 +229,11 @@ func (x InputUse) String() string {
 }
 
 func (InputUse) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[2].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[3].Descriptor()
 }
 
 func (InputUse) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[2]
+	return &file_llmos_v1_artifact_proto_enumTypes[3]
 }
 
 func (x InputUse) Number() protoreflect.EnumNumber {
@@ -169,7 +242,7 @@ func (x InputUse) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InputUse.Descriptor instead.
 func (InputUse) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
 }
 
 // OutputRanks selects the tasks whose output is published.
@@ -206,11 +279,11 @@ func (x OutputRanks) String() string {
 }
 
 func (OutputRanks) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[3].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[4].Descriptor()
 }
 
 func (OutputRanks) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[3]
+	return &file_llmos_v1_artifact_proto_enumTypes[4]
 }
 
 func (x OutputRanks) Number() protoreflect.EnumNumber {
@@ -219,7 +292,7 @@ func (x OutputRanks) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OutputRanks.Descriptor instead.
 func (OutputRanks) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
 }
 
 // Artifact is a named, versioned set of files.
@@ -238,7 +311,9 @@ type Artifact struct {
 	ModifyIndex uint64         `protobuf:"varint,7,opt,name=modify_index,json=modifyIndex,proto3" json:"modify_index,omitempty"`
 	// Highest version number so far. Numbers are never reused, even if the artifact is deleted and
 	// created again.
-	Made          uint64 `protobuf:"varint,8,opt,name=made,proto3" json:"made,omitempty"`
+	Made uint64 `protobuf:"varint,8,opt,name=made,proto3" json:"made,omitempty"`
+	// Set when the artifact is created. Records from before state version 11 lack the field.
+	Purpose       *ArtifactPurpose `protobuf:"bytes,9,opt,name=purpose,proto3" json:"purpose,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,6 +404,82 @@ func (x *Artifact) GetMade() uint64 {
 	return 0
 }
 
+func (x *Artifact) GetPurpose() *ArtifactPurpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return nil
+}
+
+// ArtifactPurpose states what an artifact holds, and to which job or volume the artifact belongs.
+type ArtifactPurpose struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          ArtifactKind           `protobuf:"varint,1,opt,name=kind,proto3,enum=llmos.v1.ArtifactKind" json:"kind,omitempty"`
+	JobId         string                 `protobuf:"bytes,2,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`          // For written files, rounds and weights.
+	Rank          int32                  `protobuf:"varint,3,opt,name=rank,proto3" json:"rank,omitempty"`                        // For written files.
+	VolumeId      string                 `protobuf:"bytes,4,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"` // For a volume.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArtifactPurpose) Reset() {
+	*x = ArtifactPurpose{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArtifactPurpose) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArtifactPurpose) ProtoMessage() {}
+
+func (x *ArtifactPurpose) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArtifactPurpose.ProtoReflect.Descriptor instead.
+func (*ArtifactPurpose) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ArtifactPurpose) GetKind() ArtifactKind {
+	if x != nil {
+		return x.Kind
+	}
+	return ArtifactKind_ARTIFACT_KIND_UNSPECIFIED
+}
+
+func (x *ArtifactPurpose) GetJobId() string {
+	if x != nil {
+		return x.JobId
+	}
+	return ""
+}
+
+func (x *ArtifactPurpose) GetRank() int32 {
+	if x != nil {
+		return x.Rank
+	}
+	return 0
+}
+
+func (x *ArtifactPurpose) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
 // DeletedArtifacts keeps the highest version numbers of the deleted artifacts whose names hash to one
 // bucket.
 type DeletedArtifacts struct {
@@ -343,7 +494,7 @@ type DeletedArtifacts struct {
 
 func (x *DeletedArtifacts) Reset() {
 	*x = DeletedArtifacts{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -355,7 +506,7 @@ func (x *DeletedArtifacts) String() string {
 func (*DeletedArtifacts) ProtoMessage() {}
 
 func (x *DeletedArtifacts) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[1]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -368,7 +519,7 @@ func (x *DeletedArtifacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedArtifacts.ProtoReflect.Descriptor instead.
 func (*DeletedArtifacts) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *DeletedArtifacts) GetBucket() uint32 {
@@ -403,7 +554,7 @@ type DeletedArtifact struct {
 
 func (x *DeletedArtifact) Reset() {
 	*x = DeletedArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -415,7 +566,7 @@ func (x *DeletedArtifact) String() string {
 func (*DeletedArtifact) ProtoMessage() {}
 
 func (x *DeletedArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[2]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,7 +579,7 @@ func (x *DeletedArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedArtifact.ProtoReflect.Descriptor instead.
 func (*DeletedArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DeletedArtifact) GetNameHash() uint64 {
@@ -456,7 +607,7 @@ type ArtifactTag struct {
 
 func (x *ArtifactTag) Reset() {
 	*x = ArtifactTag{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -468,7 +619,7 @@ func (x *ArtifactTag) String() string {
 func (*ArtifactTag) ProtoMessage() {}
 
 func (x *ArtifactTag) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[3]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -481,7 +632,7 @@ func (x *ArtifactTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactTag.ProtoReflect.Descriptor instead.
 func (*ArtifactTag) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ArtifactTag) GetName() string {
@@ -557,7 +708,7 @@ type ArtifactVersion struct {
 
 func (x *ArtifactVersion) Reset() {
 	*x = ArtifactVersion{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +720,7 @@ func (x *ArtifactVersion) String() string {
 func (*ArtifactVersion) ProtoMessage() {}
 
 func (x *ArtifactVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[4]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +733,7 @@ func (x *ArtifactVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactVersion.ProtoReflect.Descriptor instead.
 func (*ArtifactVersion) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ArtifactVersion) GetArtifact() string {
@@ -773,7 +924,7 @@ type ArrayPart struct {
 
 func (x *ArrayPart) Reset() {
 	*x = ArrayPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -785,7 +936,7 @@ func (x *ArrayPart) String() string {
 func (*ArrayPart) ProtoMessage() {}
 
 func (x *ArrayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[5]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -798,7 +949,7 @@ func (x *ArrayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayPart.ProtoReflect.Descriptor instead.
 func (*ArrayPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ArrayPart) GetArray() string {
@@ -840,7 +991,7 @@ type BuildInput struct {
 
 func (x *BuildInput) Reset() {
 	*x = BuildInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +1003,7 @@ func (x *BuildInput) String() string {
 func (*BuildInput) ProtoMessage() {}
 
 func (x *BuildInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +1016,7 @@ func (x *BuildInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildInput.ProtoReflect.Descriptor instead.
 func (*BuildInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BuildInput) GetName() string {
@@ -898,7 +1049,7 @@ type ArtifactOrigin struct {
 
 func (x *ArtifactOrigin) Reset() {
 	*x = ArtifactOrigin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -910,7 +1061,7 @@ func (x *ArtifactOrigin) String() string {
 func (*ArtifactOrigin) ProtoMessage() {}
 
 func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -923,7 +1074,7 @@ func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactOrigin.ProtoReflect.Descriptor instead.
 func (*ArtifactOrigin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ArtifactOrigin) GetQueue() string {
@@ -959,7 +1110,7 @@ type ArtifactPin struct {
 
 func (x *ArtifactPin) Reset() {
 	*x = ArtifactPin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1122,7 @@ func (x *ArtifactPin) String() string {
 func (*ArtifactPin) ProtoMessage() {}
 
 func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1135,7 @@ func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactPin.ProtoReflect.Descriptor instead.
 func (*ArtifactPin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ArtifactPin) GetUser() string {
@@ -1022,7 +1173,7 @@ type ArtifactRef struct {
 
 func (x *ArtifactRef) Reset() {
 	*x = ArtifactRef{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1185,7 @@ func (x *ArtifactRef) String() string {
 func (*ArtifactRef) ProtoMessage() {}
 
 func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1198,7 @@ func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactRef.ProtoReflect.Descriptor instead.
 func (*ArtifactRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ArtifactRef) GetName() string {
@@ -1097,7 +1248,7 @@ type InputSpec struct {
 
 func (x *InputSpec) Reset() {
 	*x = InputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1260,7 @@ func (x *InputSpec) String() string {
 func (*InputSpec) ProtoMessage() {}
 
 func (x *InputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1273,7 @@ func (x *InputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InputSpec.ProtoReflect.Descriptor instead.
 func (*InputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *InputSpec) GetArtifact() *ArtifactRef {
@@ -1187,7 +1338,7 @@ type OutputSpec struct {
 
 func (x *OutputSpec) Reset() {
 	*x = OutputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1350,7 @@ func (x *OutputSpec) String() string {
 func (*OutputSpec) ProtoMessage() {}
 
 func (x *OutputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1363,7 @@ func (x *OutputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputSpec.ProtoReflect.Descriptor instead.
 func (*OutputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *OutputSpec) GetArtifact() string {
@@ -1283,14 +1434,16 @@ type PublishArtifact struct {
 	AsQueue string                 `protobuf:"bytes,5,opt,name=as_queue,json=asQueue,proto3" json:"as_queue,omitempty"` // Queue on whose behalf the request is made.
 	Queue   string                 `protobuf:"bytes,6,opt,name=queue,proto3" json:"queue,omitempty"`                    // A new artifact's queue. Empty means as_queue, and "/" means all queues.
 	// The limit on the rights of the user's credential or task.
-	Limit         *RightsLimit `protobuf:"bytes,1200,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit *RightsLimit `protobuf:"bytes,1200,opt,name=limit,proto3" json:"limit,omitempty"`
+	// A new artifact's purpose. Ignored for the report of a task.
+	Purpose       *ArtifactPurpose `protobuf:"bytes,1201,opt,name=purpose,proto3" json:"purpose,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PublishArtifact) Reset() {
 	*x = PublishArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1455,7 @@ func (x *PublishArtifact) String() string {
 func (*PublishArtifact) ProtoMessage() {}
 
 func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1468,7 @@ func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifact.ProtoReflect.Descriptor instead.
 func (*PublishArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PublishArtifact) GetVersion() *ArtifactVersion {
@@ -1367,6 +1520,13 @@ func (x *PublishArtifact) GetLimit() *RightsLimit {
 	return nil
 }
 
+func (x *PublishArtifact) GetPurpose() *ArtifactPurpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return nil
+}
+
 // HoldArtifact is the Raft command that records that a node stores an artifact version or has lost
 // the version.
 type HoldArtifact struct {
@@ -1388,7 +1548,7 @@ type HoldArtifact struct {
 
 func (x *HoldArtifact) Reset() {
 	*x = HoldArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1560,7 @@ func (x *HoldArtifact) String() string {
 func (*HoldArtifact) ProtoMessage() {}
 
 func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1573,7 @@ func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldArtifact.ProtoReflect.Descriptor instead.
 func (*HoldArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HoldArtifact) GetNodeId() string {
@@ -1472,7 +1632,8 @@ func (x *HoldArtifact) GetProvenance() *ArtifactProvenance {
 	return nil
 }
 
-// ChangeArtifact updates an artifact's metadata. Unset fields leave the metadata unchanged.
+// ChangeArtifact updates an artifact's metadata. Unset fields leave the metadata unchanged. If the referenced
+// version is from a job array, the change applies to the array's whole output.
 type ChangeArtifact struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Artifact *ArtifactRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
@@ -1494,7 +1655,7 @@ type ChangeArtifact struct {
 
 func (x *ChangeArtifact) Reset() {
 	*x = ChangeArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1667,7 @@ func (x *ChangeArtifact) String() string {
 func (*ChangeArtifact) ProtoMessage() {}
 
 func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1680,7 @@ func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifact.ProtoReflect.Descriptor instead.
 func (*ChangeArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ChangeArtifact) GetArtifact() *ArtifactRef {
@@ -1595,7 +1756,7 @@ type ArtifactScope struct {
 
 func (x *ArtifactScope) Reset() {
 	*x = ArtifactScope{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1607,7 +1768,7 @@ func (x *ArtifactScope) String() string {
 func (*ArtifactScope) ProtoMessage() {}
 
 func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1620,7 +1781,7 @@ func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactScope.ProtoReflect.Descriptor instead.
 func (*ArtifactScope) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ArtifactScope) GetQueue() string {
@@ -1631,7 +1792,7 @@ func (x *ArtifactScope) GetQueue() string {
 }
 
 // RemoveArtifact is the Raft command that removes a single version, or an artifact with all
-// versions.
+// versions. A tag of a job array's output selects the versions of all indices.
 type RemoveArtifact struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Artifact      *ArtifactRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
@@ -1644,7 +1805,7 @@ type RemoveArtifact struct {
 
 func (x *RemoveArtifact) Reset() {
 	*x = RemoveArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1817,7 @@ func (x *RemoveArtifact) String() string {
 func (*RemoveArtifact) ProtoMessage() {}
 
 func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1830,7 @@ func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifact.ProtoReflect.Descriptor instead.
 func (*RemoveArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemoveArtifact) GetArtifact() *ArtifactRef {
@@ -1717,14 +1878,16 @@ type ListArtifactsRequest struct {
 	// With name: a pagination cursor. If positive, return only the versions with a lower number.
 	BeforeVersion uint64 `protobuf:"varint,3001,opt,name=before_version,json=beforeVersion,proto3" json:"before_version,omitempty"`
 	// Set ArtifactView.versions_in_use.
-	ReportUse     bool `protobuf:"varint,3440,opt,name=report_use,json=reportUse,proto3" json:"report_use,omitempty"`
+	ReportUse bool `protobuf:"varint,3440,opt,name=report_use,json=reportUse,proto3" json:"report_use,omitempty"`
+	// Without name: also return the artifacts that llmos has made, such as code snapshots and environments.
+	Internal      bool `protobuf:"varint,3441,opt,name=internal,proto3" json:"internal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListArtifactsRequest) Reset() {
 	*x = ListArtifactsRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +1899,7 @@ func (x *ListArtifactsRequest) String() string {
 func (*ListArtifactsRequest) ProtoMessage() {}
 
 func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +1912,7 @@ func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsRequest.ProtoReflect.Descriptor instead.
 func (*ListArtifactsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListArtifactsRequest) GetName() string {
@@ -1808,6 +1971,13 @@ func (x *ListArtifactsRequest) GetReportUse() bool {
 	return false
 }
 
+func (x *ListArtifactsRequest) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
+}
+
 type ListArtifactsResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Artifacts []*ArtifactView        `protobuf:"bytes,1,rep,name=artifacts,proto3" json:"artifacts,omitempty"` // Artifacts that the caller may read, sorted by name.
@@ -1821,7 +1991,7 @@ type ListArtifactsResponse struct {
 
 func (x *ListArtifactsResponse) Reset() {
 	*x = ListArtifactsResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1833,7 +2003,7 @@ func (x *ListArtifactsResponse) String() string {
 func (*ListArtifactsResponse) ProtoMessage() {}
 
 func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1846,7 +2016,7 @@ func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsResponse.ProtoReflect.Descriptor instead.
 func (*ListArtifactsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListArtifactsResponse) GetArtifacts() []*ArtifactView {
@@ -1892,7 +2062,7 @@ type ResolveInputRequest struct {
 
 func (x *ResolveInputRequest) Reset() {
 	*x = ResolveInputRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +2074,7 @@ func (x *ResolveInputRequest) String() string {
 func (*ResolveInputRequest) ProtoMessage() {}
 
 func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +2087,7 @@ func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputRequest.ProtoReflect.Descriptor instead.
 func (*ResolveInputRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResolveInputRequest) GetQueue() string {
@@ -1962,7 +2132,7 @@ type ResolveInputResponse struct {
 
 func (x *ResolveInputResponse) Reset() {
 	*x = ResolveInputResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1974,7 +2144,7 @@ func (x *ResolveInputResponse) String() string {
 func (*ResolveInputResponse) ProtoMessage() {}
 
 func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1987,7 +2157,7 @@ func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputResponse.ProtoReflect.Descriptor instead.
 func (*ResolveInputResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResolveInputResponse) GetArtifact() *ArtifactRef {
@@ -2016,7 +2186,8 @@ type ArtifactView struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Artifact *Artifact              `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
 	Versions []*ArtifactVersion     `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"` // Newest first.
-	// With ListArtifactsRequest.report_use: the versions that are inputs of unfinished jobs.
+	// With ListArtifactsRequest.report_use: the versions that are inputs of unfinished jobs, or parts of
+	// the output of an unfinished job array.
 	VersionsInUse []uint64 `protobuf:"varint,3440,rep,packed,name=versions_in_use,json=versionsInUse,proto3" json:"versions_in_use,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2024,7 +2195,7 @@ type ArtifactView struct {
 
 func (x *ArtifactView) Reset() {
 	*x = ArtifactView{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +2207,7 @@ func (x *ArtifactView) String() string {
 func (*ArtifactView) ProtoMessage() {}
 
 func (x *ArtifactView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +2220,7 @@ func (x *ArtifactView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactView.ProtoReflect.Descriptor instead.
 func (*ArtifactView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ArtifactView) GetArtifact() *Artifact {
@@ -2082,7 +2253,7 @@ type ChangeArtifactRequest struct {
 
 func (x *ChangeArtifactRequest) Reset() {
 	*x = ChangeArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2265,7 @@ func (x *ChangeArtifactRequest) String() string {
 func (*ChangeArtifactRequest) ProtoMessage() {}
 
 func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2278,7 @@ func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ChangeArtifactRequest) GetChange() *ChangeArtifact {
@@ -2119,15 +2290,16 @@ func (x *ChangeArtifactRequest) GetChange() *ChangeArtifact {
 
 type ChangeArtifactResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`     // State index at which the change was committed.
-	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // Version to which the artifact reference resolved.
+	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`                              // State index at which the change was committed.
+	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`                          // Version to which the artifact reference resolved.
+	ArrayJobId    string                 `protobuf:"bytes,3,opt,name=array_job_id,json=arrayJobId,proto3" json:"array_job_id,omitempty"` // Set if the change applies to the whole output of this job array.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeArtifactResponse) Reset() {
 	*x = ChangeArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2311,7 @@ func (x *ChangeArtifactResponse) String() string {
 func (*ChangeArtifactResponse) ProtoMessage() {}
 
 func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2324,7 @@ func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactResponse.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ChangeArtifactResponse) GetIndex() uint64 {
@@ -2169,6 +2341,13 @@ func (x *ChangeArtifactResponse) GetVersion() uint64 {
 	return 0
 }
 
+func (x *ChangeArtifactResponse) GetArrayJobId() string {
+	if x != nil {
+		return x.ArrayJobId
+	}
+	return ""
+}
+
 type RemoveArtifactRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Artifact      *ArtifactRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
@@ -2180,7 +2359,7 @@ type RemoveArtifactRequest struct {
 
 func (x *RemoveArtifactRequest) Reset() {
 	*x = RemoveArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2371,7 @@ func (x *RemoveArtifactRequest) String() string {
 func (*RemoveArtifactRequest) ProtoMessage() {}
 
 func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2384,7 @@ func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactRequest.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveArtifactRequest) GetArtifact() *ArtifactRef {
@@ -2231,15 +2410,16 @@ func (x *RemoveArtifactRequest) GetAsQueue() string {
 
 type RemoveArtifactResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`     // State index at which the change was committed.
-	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // The removed version. 0 if all versions were removed.
+	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`                              // State index at which the change was committed.
+	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`                          // The removed version. 0 if all versions were removed.
+	ArrayJobId    string                 `protobuf:"bytes,3,opt,name=array_job_id,json=arrayJobId,proto3" json:"array_job_id,omitempty"` // Set if the whole output of this job array was removed.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RemoveArtifactResponse) Reset() {
 	*x = RemoveArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2251,7 +2431,7 @@ func (x *RemoveArtifactResponse) String() string {
 func (*RemoveArtifactResponse) ProtoMessage() {}
 
 func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2264,7 +2444,7 @@ func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactResponse.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemoveArtifactResponse) GetIndex() uint64 {
@@ -2279,6 +2459,13 @@ func (x *RemoveArtifactResponse) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *RemoveArtifactResponse) GetArrayJobId() string {
+	if x != nil {
+		return x.ArrayJobId
+	}
+	return ""
 }
 
 // PreparePushRequest requests the best node to receive the content of a new artifact version.
@@ -2304,7 +2491,7 @@ type PreparePushRequest struct {
 
 func (x *PreparePushRequest) Reset() {
 	*x = PreparePushRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2316,7 +2503,7 @@ func (x *PreparePushRequest) String() string {
 func (*PreparePushRequest) ProtoMessage() {}
 
 func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2329,7 +2516,7 @@ func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushRequest.ProtoReflect.Descriptor instead.
 func (*PreparePushRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PreparePushRequest) GetName() string {
@@ -2395,7 +2582,7 @@ type PreparePushResponse struct {
 
 func (x *PreparePushResponse) Reset() {
 	*x = PreparePushResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2407,7 +2594,7 @@ func (x *PreparePushResponse) String() string {
 func (*PreparePushResponse) ProtoMessage() {}
 
 func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2420,7 +2607,7 @@ func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushResponse.ProtoReflect.Descriptor instead.
 func (*PreparePushResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PreparePushResponse) GetNodeId() string {
@@ -2463,13 +2650,15 @@ type PublishArtifactRequest struct {
 	// ignored. The caller must be allowed to resume from the job in as_queue.
 	CheckpointJob  string `protobuf:"bytes,970,opt,name=checkpoint_job,json=checkpointJob,proto3" json:"checkpoint_job,omitempty"`
 	CheckpointStep int64  `protobuf:"varint,971,opt,name=checkpoint_step,json=checkpointStep,proto3" json:"checkpoint_step,omitempty"` // Step of the checkpoint.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// For a temporary version, the kind of a new artifact: data, import, code or task code.
+	Kind          ArtifactKind `protobuf:"varint,972,opt,name=kind,proto3,enum=llmos.v1.ArtifactKind" json:"kind,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PublishArtifactRequest) Reset() {
 	*x = PublishArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2670,7 @@ func (x *PublishArtifactRequest) String() string {
 func (*PublishArtifactRequest) ProtoMessage() {}
 
 func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2683,7 @@ func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactRequest.ProtoReflect.Descriptor instead.
 func (*PublishArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PublishArtifactRequest) GetName() string {
@@ -2574,6 +2763,13 @@ func (x *PublishArtifactRequest) GetCheckpointStep() int64 {
 	return 0
 }
 
+func (x *PublishArtifactRequest) GetKind() ArtifactKind {
+	if x != nil {
+		return x.Kind
+	}
+	return ArtifactKind_ARTIFACT_KIND_UNSPECIFIED
+}
+
 type PublishArtifactResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
@@ -2584,7 +2780,7 @@ type PublishArtifactResponse struct {
 
 func (x *PublishArtifactResponse) Reset() {
 	*x = PublishArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2792,7 @@ func (x *PublishArtifactResponse) String() string {
 func (*PublishArtifactResponse) ProtoMessage() {}
 
 func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2805,7 @@ func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactResponse.ProtoReflect.Descriptor instead.
 func (*PublishArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PublishArtifactResponse) GetIndex() uint64 {
@@ -2643,7 +2839,7 @@ type SendContentInput struct {
 
 func (x *SendContentInput) Reset() {
 	*x = SendContentInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2655,7 +2851,7 @@ func (x *SendContentInput) String() string {
 func (*SendContentInput) ProtoMessage() {}
 
 func (x *SendContentInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2668,7 +2864,7 @@ func (x *SendContentInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentInput.ProtoReflect.Descriptor instead.
 func (*SendContentInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SendContentInput) GetInput() isSendContentInput_Input {
@@ -2743,7 +2939,7 @@ type SendContentStart struct {
 
 func (x *SendContentStart) Reset() {
 	*x = SendContentStart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2755,7 +2951,7 @@ func (x *SendContentStart) String() string {
 func (*SendContentStart) ProtoMessage() {}
 
 func (x *SendContentStart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2768,7 +2964,7 @@ func (x *SendContentStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentStart.ProtoReflect.Descriptor instead.
 func (*SendContentStart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SendContentStart) GetNodeId() string {
@@ -2820,7 +3016,7 @@ type DirectOffer struct {
 
 func (x *DirectOffer) Reset() {
 	*x = DirectOffer{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +3028,7 @@ func (x *DirectOffer) String() string {
 func (*DirectOffer) ProtoMessage() {}
 
 func (x *DirectOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +3041,7 @@ func (x *DirectOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectOffer.ProtoReflect.Descriptor instead.
 func (*DirectOffer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DirectOffer) GetToken() []byte {
@@ -2890,7 +3086,7 @@ type ContentUploader struct {
 
 func (x *ContentUploader) Reset() {
 	*x = ContentUploader{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +3098,7 @@ func (x *ContentUploader) String() string {
 func (*ContentUploader) ProtoMessage() {}
 
 func (x *ContentUploader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +3111,7 @@ func (x *ContentUploader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
 func (*ContentUploader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ContentUploader) GetId() string {
@@ -2956,7 +3152,7 @@ type SendContentOutput struct {
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3164,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3177,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -3057,7 +3253,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3069,7 +3265,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3082,7 +3278,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -3103,7 +3299,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3311,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3324,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -3157,7 +3353,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3169,7 +3365,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3182,7 +3378,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -3220,7 +3416,7 @@ type ContentStat struct {
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3428,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3441,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ContentStat) GetName() string {
@@ -3290,7 +3486,7 @@ type StatContentRequest struct {
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3302,7 +3498,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3315,7 +3511,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -3368,7 +3564,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3576,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3589,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -3475,7 +3671,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3487,7 +3683,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3500,7 +3696,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -3586,7 +3782,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +3794,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +3807,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -3668,7 +3864,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3680,7 +3876,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3693,7 +3889,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -3807,7 +4003,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3819,7 +4015,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3832,7 +4028,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -3902,7 +4098,7 @@ type HubSelection struct {
 
 func (x *HubSelection) Reset() {
 	*x = HubSelection{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3914,7 +4110,7 @@ func (x *HubSelection) String() string {
 func (*HubSelection) ProtoMessage() {}
 
 func (x *HubSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3927,7 +4123,7 @@ func (x *HubSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
 func (*HubSelection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HubSelection) GetDirectory() string {
@@ -3976,13 +4172,14 @@ type ArtifactProvenance struct {
 	Source        string                 `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`          // See ArtifactVersion.source.
 	Copies        int32                  `protobuf:"varint,6,opt,name=copies,proto3" json:"copies,omitempty"`         // See ArtifactVersion.copies.
 	Volume        *VolumeProvenance      `protobuf:"bytes,7,opt,name=volume,proto3" json:"volume,omitempty"`          // Set if the version belongs to a volume.
+	Purpose       *ArtifactPurpose       `protobuf:"bytes,8,opt,name=purpose,proto3" json:"purpose,omitempty"`        // See Artifact.purpose.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +4191,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +4204,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -4059,11 +4256,18 @@ func (x *ArtifactProvenance) GetVolume() *VolumeProvenance {
 	return nil
 }
 
+func (x *ArtifactProvenance) GetPurpose() *ArtifactPurpose {
+	if x != nil {
+		return x.Purpose
+	}
+	return nil
+}
+
 var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x1bllmos/v1/volume_state.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/rights.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x1bllmos/v1/volume_state.proto\"\x9e\x02\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -4073,7 +4277,13 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12!\n" +
 	"\fmodify_index\x18\a \x01(\x04R\vmodifyIndex\x12\x12\n" +
-	"\x04made\x18\b \x01(\x04R\x04made\"y\n" +
+	"\x04made\x18\b \x01(\x04R\x04made\x129\n" +
+	"\apurpose\x18\t \x01(\v2\x19.llmos.v1.ArtifactPurposeB\x04\xc0\xf3\x18\vR\apurpose\"\x93\x01\n" +
+	"\x0fArtifactPurpose\x12*\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x16.llmos.v1.ArtifactKindR\x04kind\x12\x1c\n" +
+	"\x06job_id\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x12\n" +
+	"\x04rank\x18\x03 \x01(\x05R\x04rank\x12\"\n" +
+	"\tvolume_id\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\bvolumeId\"y\n" +
 	"\x10DeletedArtifacts\x12\x16\n" +
 	"\x06bucket\x18\x01 \x01(\rR\x06bucket\x127\n" +
 	"\tartifacts\x18\x02 \x03(\v2\x19.llmos.v1.DeletedArtifactR\tartifacts\x12\x14\n" +
@@ -4157,7 +4367,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"size_bytes\x18\xdf\x02 \x01(\x03B\x04\xc0\xf3\x18\x06R\tsizeBytes\x12\x1e\n" +
 	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\x12(\n" +
 	"\tcompletes\x18\xb8\x17 \x01(\tB\t\xc0\xf3\x18\n" +
-	"\x80\x99\x19\x80 R\tcompletes\"\xea\x01\n" +
+	"\x80\x99\x19\x80 R\tcompletes\"\xa6\x02\n" +
 	"\x0fPublishArtifact\x123\n" +
 	"\aversion\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\aversion\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x10\n" +
@@ -4165,7 +4375,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12\x19\n" +
 	"\bas_queue\x18\x05 \x01(\tR\aasQueue\x12\x14\n" +
 	"\x05queue\x18\x06 \x01(\tR\x05queue\x122\n" +
-	"\x05limit\x18\xb0\t \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\bR\x05limit\"\xb3\x02\n" +
+	"\x05limit\x18\xb0\t \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\bR\x05limit\x12:\n" +
+	"\apurpose\x18\xb1\t \x01(\v2\x19.llmos.v1.ArtifactPurposeB\x04\xc0\xf3\x18\vR\apurpose\"\xb3\x02\n" +
 	"\fHoldArtifact\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x12\x18\n" +
@@ -4195,7 +4406,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x19\n" +
-	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\x8c\x02\n" +
+	"\bas_queue\x18\x04 \x01(\tR\aasQueue\"\xa9\x02\n" +
 	"\x14ListArtifactsRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\x12 \n" +
@@ -4205,7 +4416,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\rversion_limit\x18\xb8\x17 \x01(\x05R\fversionLimit\x12&\n" +
 	"\x0ebefore_version\x18\xb9\x17 \x01(\x04R\rbeforeVersion\x12\x1e\n" +
 	"\n" +
-	"report_use\x18\xf0\x1a \x01(\bR\treportUse\"\xac\x01\n" +
+	"report_use\x18\xf0\x1a \x01(\bR\treportUse\x12\x1b\n" +
+	"\binternal\x18\xf1\x1a \x01(\bR\binternal\"\xac\x01\n" +
 	"\x15ListArtifactsResponse\x124\n" +
 	"\tartifacts\x18\x01 \x03(\v2\x16.llmos.v1.ArtifactViewR\tartifacts\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
@@ -4225,17 +4437,21 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bversions\x18\x02 \x03(\v2\x19.llmos.v1.ArtifactVersionR\bversions\x12'\n" +
 	"\x0fversions_in_use\x18\xf0\x1a \x03(\x04R\rversionsInUse\"I\n" +
 	"\x15ChangeArtifactRequest\x120\n" +
-	"\x06change\x18\x01 \x01(\v2\x18.llmos.v1.ChangeArtifactR\x06change\"H\n" +
+	"\x06change\x18\x01 \x01(\v2\x18.llmos.v1.ChangeArtifactR\x06change\"j\n" +
 	"\x16ChangeArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"~\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12 \n" +
+	"\farray_job_id\x18\x03 \x01(\tR\n" +
+	"arrayJobId\"~\n" +
 	"\x15RemoveArtifactRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12 \n" +
-	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\"H\n" +
+	"\bas_queue\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\"j\n" +
 	"\x16RemoveArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\x95\x02\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12 \n" +
+	"\farray_job_id\x18\x03 \x01(\tR\n" +
+	"arrayJobId\"\x95\x02\n" +
 	"\x12PreparePushRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12 \n" +
 	"\bas_queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12.\n" +
@@ -4248,7 +4464,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x13PreparePushResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\bR\x04held\"\x86\x03\n" +
+	"\x04held\x18\x03 \x01(\bR\x04held\"\xb3\x03\n" +
 	"\x16PublishArtifactRequest\x12\x19\n" +
 	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12\x17\n" +
 	"\x03tag\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\x03tag\x12 \n" +
@@ -4260,7 +4476,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06copies\x18\b \x01(\x05R\x06copies\x12\x18\n" +
 	"\akeep_ms\x18\xc0\a \x01(\x03R\x06keepMs\x12-\n" +
 	"\x0echeckpoint_job\x18\xca\a \x01(\tB\x05\x80\x99\x19\x80 R\rcheckpointJob\x12(\n" +
-	"\x0fcheckpoint_step\x18\xcb\a \x01(\x03R\x0echeckpointStep\"I\n" +
+	"\x0fcheckpoint_step\x18\xcb\a \x01(\x03R\x0echeckpointStep\x12+\n" +
+	"\x04kind\x18\xcc\a \x01(\x0e2\x16.llmos.v1.ArtifactKindR\x04kind\"I\n" +
 	"\x17PublishArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"\xa6\x01\n" +
@@ -4359,7 +4576,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\romitted_files\x18\x02 \x01(\x05R\fomittedFiles\x12#\n" +
 	"\romitted_bytes\x18\x03 \x01(\x03R\fomittedBytes\x12#\n" +
 	"\romitted_paths\x18\x04 \x03(\tR\fomittedPaths\x12\"\n" +
-	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xfe\x01\n" +
+	"\rall_files_url\x18\x05 \x01(\tR\vallFilesUrl\"\xb9\x02\n" +
 	"\x12ArtifactProvenance\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -4369,7 +4586,19 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04user\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04user\x12\x1e\n" +
 	"\x06source\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06source\x12\x16\n" +
 	"\x06copies\x18\x06 \x01(\x05R\x06copies\x128\n" +
-	"\x06volume\x18\a \x01(\v2\x1a.llmos.v1.VolumeProvenanceB\x04\xc0\xf3\x18\vR\x06volume*_\n" +
+	"\x06volume\x18\a \x01(\v2\x1a.llmos.v1.VolumeProvenanceB\x04\xc0\xf3\x18\vR\x06volume\x129\n" +
+	"\apurpose\x18\b \x01(\v2\x19.llmos.v1.ArtifactPurposeB\x04\xc0\xf3\x18\vR\apurpose*\xa3\x02\n" +
+	"\fArtifactKind\x12\x1d\n" +
+	"\x19ARTIFACT_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12ARTIFACT_KIND_DATA\x10\x01\x12\x18\n" +
+	"\x14ARTIFACT_KIND_IMPORT\x10\x02\x12\x16\n" +
+	"\x12ARTIFACT_KIND_CODE\x10\x03\x12\x1b\n" +
+	"\x17ARTIFACT_KIND_TASK_CODE\x10\x04\x12\x1d\n" +
+	"\x19ARTIFACT_KIND_ENVIRONMENT\x10\x05\x12\x1f\n" +
+	"\x1bARTIFACT_KIND_WRITTEN_FILES\x10\x06\x12\x18\n" +
+	"\x14ARTIFACT_KIND_VOLUME\x10\a\x12\x19\n" +
+	"\x15ARTIFACT_KIND_WEIGHTS\x10\b\x12\x18\n" +
+	"\x14ARTIFACT_KIND_ROUNDS\x10\t*_\n" +
 	"\vInputLayout\x12\x1c\n" +
 	"\x18INPUT_LAYOUT_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13INPUT_LAYOUT_MERGED\x10\x01\x12\x19\n" +
@@ -4399,120 +4628,127 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_artifact_proto_rawDescData
 }
 
-var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_llmos_v1_artifact_proto_goTypes = []any{
-	(InputLayout)(0),                // 0: llmos.v1.InputLayout
-	(InputShard)(0),                 // 1: llmos.v1.InputShard
-	(InputUse)(0),                   // 2: llmos.v1.InputUse
-	(OutputRanks)(0),                // 3: llmos.v1.OutputRanks
-	(*Artifact)(nil),                // 4: llmos.v1.Artifact
-	(*DeletedArtifacts)(nil),        // 5: llmos.v1.DeletedArtifacts
-	(*DeletedArtifact)(nil),         // 6: llmos.v1.DeletedArtifact
-	(*ArtifactTag)(nil),             // 7: llmos.v1.ArtifactTag
-	(*ArtifactVersion)(nil),         // 8: llmos.v1.ArtifactVersion
-	(*ArrayPart)(nil),               // 9: llmos.v1.ArrayPart
-	(*BuildInput)(nil),              // 10: llmos.v1.BuildInput
-	(*ArtifactOrigin)(nil),          // 11: llmos.v1.ArtifactOrigin
-	(*ArtifactPin)(nil),             // 12: llmos.v1.ArtifactPin
-	(*ArtifactRef)(nil),             // 13: llmos.v1.ArtifactRef
-	(*InputSpec)(nil),               // 14: llmos.v1.InputSpec
-	(*OutputSpec)(nil),              // 15: llmos.v1.OutputSpec
-	(*PublishArtifact)(nil),         // 16: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),            // 17: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),          // 18: llmos.v1.ChangeArtifact
-	(*ArtifactScope)(nil),           // 19: llmos.v1.ArtifactScope
-	(*RemoveArtifact)(nil),          // 20: llmos.v1.RemoveArtifact
-	(*ListArtifactsRequest)(nil),    // 21: llmos.v1.ListArtifactsRequest
-	(*ListArtifactsResponse)(nil),   // 22: llmos.v1.ListArtifactsResponse
-	(*ResolveInputRequest)(nil),     // 23: llmos.v1.ResolveInputRequest
-	(*ResolveInputResponse)(nil),    // 24: llmos.v1.ResolveInputResponse
-	(*ArtifactView)(nil),            // 25: llmos.v1.ArtifactView
-	(*ChangeArtifactRequest)(nil),   // 26: llmos.v1.ChangeArtifactRequest
-	(*ChangeArtifactResponse)(nil),  // 27: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactRequest)(nil),   // 28: llmos.v1.RemoveArtifactRequest
-	(*RemoveArtifactResponse)(nil),  // 29: llmos.v1.RemoveArtifactResponse
-	(*PreparePushRequest)(nil),      // 30: llmos.v1.PreparePushRequest
-	(*PreparePushResponse)(nil),     // 31: llmos.v1.PreparePushResponse
-	(*PublishArtifactRequest)(nil),  // 32: llmos.v1.PublishArtifactRequest
-	(*PublishArtifactResponse)(nil), // 33: llmos.v1.PublishArtifactResponse
-	(*SendContentInput)(nil),        // 34: llmos.v1.SendContentInput
-	(*SendContentStart)(nil),        // 35: llmos.v1.SendContentStart
-	(*DirectOffer)(nil),             // 36: llmos.v1.DirectOffer
-	(*ContentUploader)(nil),         // 37: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 38: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 39: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 40: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 41: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 42: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 43: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 44: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 45: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 46: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 47: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 48: llmos.v1.FetchProgress
-	(*HubSelection)(nil),            // 49: llmos.v1.HubSelection
-	(*ArtifactProvenance)(nil),      // 50: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 51: llmos.v1.ArtifactStoreStatus
-	(*SitePart)(nil),                // 52: llmos.v1.SitePart
-	(*VolumeState)(nil),             // 53: llmos.v1.VolumeState
-	(*RightsLimit)(nil),             // 54: llmos.v1.RightsLimit
-	(*VolumeProvenance)(nil),        // 55: llmos.v1.VolumeProvenance
+	(ArtifactKind)(0),               // 0: llmos.v1.ArtifactKind
+	(InputLayout)(0),                // 1: llmos.v1.InputLayout
+	(InputShard)(0),                 // 2: llmos.v1.InputShard
+	(InputUse)(0),                   // 3: llmos.v1.InputUse
+	(OutputRanks)(0),                // 4: llmos.v1.OutputRanks
+	(*Artifact)(nil),                // 5: llmos.v1.Artifact
+	(*ArtifactPurpose)(nil),         // 6: llmos.v1.ArtifactPurpose
+	(*DeletedArtifacts)(nil),        // 7: llmos.v1.DeletedArtifacts
+	(*DeletedArtifact)(nil),         // 8: llmos.v1.DeletedArtifact
+	(*ArtifactTag)(nil),             // 9: llmos.v1.ArtifactTag
+	(*ArtifactVersion)(nil),         // 10: llmos.v1.ArtifactVersion
+	(*ArrayPart)(nil),               // 11: llmos.v1.ArrayPart
+	(*BuildInput)(nil),              // 12: llmos.v1.BuildInput
+	(*ArtifactOrigin)(nil),          // 13: llmos.v1.ArtifactOrigin
+	(*ArtifactPin)(nil),             // 14: llmos.v1.ArtifactPin
+	(*ArtifactRef)(nil),             // 15: llmos.v1.ArtifactRef
+	(*InputSpec)(nil),               // 16: llmos.v1.InputSpec
+	(*OutputSpec)(nil),              // 17: llmos.v1.OutputSpec
+	(*PublishArtifact)(nil),         // 18: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),            // 19: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),          // 20: llmos.v1.ChangeArtifact
+	(*ArtifactScope)(nil),           // 21: llmos.v1.ArtifactScope
+	(*RemoveArtifact)(nil),          // 22: llmos.v1.RemoveArtifact
+	(*ListArtifactsRequest)(nil),    // 23: llmos.v1.ListArtifactsRequest
+	(*ListArtifactsResponse)(nil),   // 24: llmos.v1.ListArtifactsResponse
+	(*ResolveInputRequest)(nil),     // 25: llmos.v1.ResolveInputRequest
+	(*ResolveInputResponse)(nil),    // 26: llmos.v1.ResolveInputResponse
+	(*ArtifactView)(nil),            // 27: llmos.v1.ArtifactView
+	(*ChangeArtifactRequest)(nil),   // 28: llmos.v1.ChangeArtifactRequest
+	(*ChangeArtifactResponse)(nil),  // 29: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactRequest)(nil),   // 30: llmos.v1.RemoveArtifactRequest
+	(*RemoveArtifactResponse)(nil),  // 31: llmos.v1.RemoveArtifactResponse
+	(*PreparePushRequest)(nil),      // 32: llmos.v1.PreparePushRequest
+	(*PreparePushResponse)(nil),     // 33: llmos.v1.PreparePushResponse
+	(*PublishArtifactRequest)(nil),  // 34: llmos.v1.PublishArtifactRequest
+	(*PublishArtifactResponse)(nil), // 35: llmos.v1.PublishArtifactResponse
+	(*SendContentInput)(nil),        // 36: llmos.v1.SendContentInput
+	(*SendContentStart)(nil),        // 37: llmos.v1.SendContentStart
+	(*DirectOffer)(nil),             // 38: llmos.v1.DirectOffer
+	(*ContentUploader)(nil),         // 39: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 40: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 41: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 42: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 43: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 44: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 45: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 46: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 47: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 48: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 49: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 50: llmos.v1.FetchProgress
+	(*HubSelection)(nil),            // 51: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 52: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 53: llmos.v1.ArtifactStoreStatus
+	(*SitePart)(nil),                // 54: llmos.v1.SitePart
+	(*VolumeState)(nil),             // 55: llmos.v1.VolumeState
+	(*RightsLimit)(nil),             // 56: llmos.v1.RightsLimit
+	(*VolumeProvenance)(nil),        // 57: llmos.v1.VolumeProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
-	7,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
-	6,  // 1: llmos.v1.DeletedArtifacts.artifacts:type_name -> llmos.v1.DeletedArtifact
-	12, // 2: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	51, // 3: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
-	11, // 4: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
-	10, // 5: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
-	9,  // 6: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
-	52, // 7: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
-	53, // 8: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
-	54, // 9: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
-	13, // 10: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	1,  // 11: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	2,  // 12: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	0,  // 13: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
-	3,  // 14: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	8,  // 15: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	54, // 16: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
-	8,  // 17: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	50, // 18: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	13, // 19: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	12, // 20: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	19, // 21: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	13, // 22: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	25, // 23: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	13, // 24: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	2,  // 25: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
-	13, // 26: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	10, // 27: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
-	4,  // 28: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	8,  // 29: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	18, // 30: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	13, // 31: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	35, // 32: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	41, // 33: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	37, // 34: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	39, // 35: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	42, // 36: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	36, // 37: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
-	40, // 38: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	13, // 39: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	39, // 40: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	41, // 41: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	46, // 42: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	36, // 43: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	37, // 44: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	42, // 45: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	49, // 46: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	55, // 47: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
-	48, // [48:48] is the sub-list for method output_type
-	48, // [48:48] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	9,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
+	6,  // 1: llmos.v1.Artifact.purpose:type_name -> llmos.v1.ArtifactPurpose
+	0,  // 2: llmos.v1.ArtifactPurpose.kind:type_name -> llmos.v1.ArtifactKind
+	8,  // 3: llmos.v1.DeletedArtifacts.artifacts:type_name -> llmos.v1.DeletedArtifact
+	14, // 4: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
+	53, // 5: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	13, // 6: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
+	12, // 7: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
+	11, // 8: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
+	54, // 9: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
+	55, // 10: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
+	56, // 11: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	15, // 12: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	2,  // 13: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	3,  // 14: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	1,  // 15: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
+	4,  // 16: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	10, // 17: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	56, // 18: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	6,  // 19: llmos.v1.PublishArtifact.purpose:type_name -> llmos.v1.ArtifactPurpose
+	10, // 20: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	52, // 21: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	15, // 22: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	14, // 23: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	21, // 24: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	15, // 25: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	27, // 26: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	15, // 27: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	3,  // 28: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	15, // 29: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	12, // 30: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
+	5,  // 31: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	10, // 32: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	20, // 33: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	15, // 34: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	0,  // 35: llmos.v1.PublishArtifactRequest.kind:type_name -> llmos.v1.ArtifactKind
+	37, // 36: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	43, // 37: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	39, // 38: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	41, // 39: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	44, // 40: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	38, // 41: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	42, // 42: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	15, // 43: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	41, // 44: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	43, // 45: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	48, // 46: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	38, // 47: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	39, // 48: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	44, // 49: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	51, // 50: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	57, // 51: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
+	6,  // 52: llmos.v1.ArtifactProvenance.purpose:type_name -> llmos.v1.ArtifactPurpose
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4527,17 +4763,17 @@ func file_llmos_v1_artifact_proto_init() {
 	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_volume_state_proto_init()
-	file_llmos_v1_artifact_proto_msgTypes[30].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[31].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[34].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[35].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[41].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[42].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -4548,8 +4784,8 @@ func file_llmos_v1_artifact_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   47,
+			NumEnums:      5,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -14,9 +14,11 @@ func TestUnsharedWorkdirIsUploaded(t *testing.T) {
 	l.writeProjectFiles("train.sh", "#!/bin/sh\necho first version; find . -type f | sort\n", "lib/util.txt", "code", ".gitignore", "*.log\n", "debug.log", "x",
 		".llmosignore", "/data\n", "data/big", "x", ".env", "TOKEN=x", "venv/pyvenv.cfg", "")
 	l.runCLI("plan", "--", "./train.sh").checkOutput(0, "would start now", "would upload the working directory", "(4 files,")
-	l.runCLI("data", "ls").checkOutput(0, "!code")
+	l.runCLI("data", "ls", "--internal").checkOutput(0, "!code")
 	l.runCLI("run", "--follow", "--name", "first", "-n", "2", "--", "./train.sh").
 		checkOutput(0, "first version", "./lib/util.txt", "looks like credentials: .env", "!./.env", "not uploading ignored paths: data/, debug.log;", "!./debug.log", "!./data", "!pyvenv.cfg", "!.llmos-probe")
+	l.runCLI("data", "ls").checkOutput(0, "!default/code/")
+	l.runCLI("data", "ls", "--internal").checkOutput(0, "KIND", "default/code/")
 
 	t.Run("a rerun uses the code as submitted", func(*testing.T) {
 		l.writeProjectFiles("train.sh", "#!/bin/sh\necho second version\n")

@@ -270,7 +270,8 @@ func TestOwnersDoNotShareWheels(t *testing.T) {
 	ann.laptop = l.loginAs("ann", "default")
 	bob.laptop = l.loginAs("bob", "default")
 	first := ann.runKernels("kernels", "arch=None")
-	name := regexp.MustCompile(`default/wheels-\w+`).FindString(ann.runCLI("data", "ls", "-o", "json").checkOutput(0, "default/wheels-").stdout)
+	list := ann.runCLI("data", "ls", "--internal", "-o", "json").checkOutput(0, "default/wheels-").stdout
+	name := regexp.MustCompile(`default/wheels-\w+`).FindString(list)
 	bob.runKernels("kernels", "!id="+first)
 
 	// A version that another user has added to the artifact is not an input of the owner's next build.

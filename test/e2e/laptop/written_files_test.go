@@ -46,6 +46,7 @@ func TestShellKeepsItsEditsAcrossAttemptsAndJobs(t *testing.T) {
 	l.runCLI("exec", "-n", "box", "--", "sh", "-ec", "test ! -e .rc; cat code.txt").checkOutput(0, "one\ntwo\nthree\n")
 	l.runCLI("notebook", "--continue", "true-1").checkOutput(2, "job true-1 is not a shell or a notebook")
 	l.runCLI("data", "ls").checkOutput(0, "!written")
+	l.runCLI("data", "ls", "--internal").checkOutput(0, "written files of box-1")
 }
 
 func TestShellFetchesItsFilesOnNodeWithoutCopy(t *testing.T) {

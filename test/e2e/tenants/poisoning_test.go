@@ -94,7 +94,7 @@ func (c *tenantCluster) checkEnvironmentCannotBePoisoned() {
 		return c.runJobAndFollow(dora, "blue", "--code", "upload", "--setup", `printf '#!/bin/sh\necho own tool\n' > $LLMOS_ENV/bin/tool; chmod +x $LLMOS_ENV/bin/tool`, "--", "tool")
 	}
 	c.checkOutputMatchesWithoutMarker("dora's first job", useEnvironment(), "own tool")
-	name := regexp.MustCompile(`blue/env-\w+`).FindString(c.mustRunCLI(dora, "data", "ls", "--as-queue", "blue"))
+	name := regexp.MustCompile(`blue/env-\w+`).FindString(c.mustRunCLI(dora, "data", "ls", "--internal", "--as-queue", "blue"))
 	list, err := dora.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: "blue"})
 	c.Must(err)
 	if v := list.Artifacts[0].Versions[0]; v.Origin.GetQueue() != "blue" || v.Origin.UnixUser != "nobody" || v.JobId == "" {

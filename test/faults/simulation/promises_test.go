@@ -99,6 +99,7 @@ func (p *promises) checkEntry(before *state.State, commands []*pb.Command, resul
 	p.moves.checkEntry(before, commands)
 	p.updates.checkEntry(c, before, commands)
 	p.hooks.checkEntry(before)
+	p.checkRecords(before)
 }
 
 // checkVersionsKeepContent requires that NAME@VERSION never names other content, even after a deletion

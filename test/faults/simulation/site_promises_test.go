@@ -13,7 +13,7 @@ import (
 	"llmos/fsm/rounds"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 )
 
 // This file checks the rounds of the arrays that train across sites.
@@ -252,7 +252,7 @@ func (p *sitePromises) checkNoPartIsLeft() {
 		}
 	}
 	for artifact := range st.Artifacts() {
-		if taskconventions.IsRoundsArtifact(artifact.Name) && !owned[artifact.Name] {
+		if isNameOf(stored.Rounds, artifact.Name) && !owned[artifact.Name] {
 			p.c.Failf("the artifact %s has outlived its job", artifact.Name)
 		}
 	}
@@ -277,7 +277,7 @@ func (p *sitePromises) checkRest() {
 	}
 	for _, n := range c.nodes {
 		for _, key := range slices.SortedFunc(maps.Keys(n.store.refs), refKey.compare) {
-			if !n.destroyed && taskconventions.IsRoundsArtifact(key.artifact) && st.ArtifactVersion(key.artifact, key.epoch) == nil {
+			if !n.destroyed && isNameOf(stored.Rounds, key.artifact) && st.ArtifactVersion(key.artifact, key.epoch) == nil {
 				c.Failf("%s still stores the deleted part %d of %s", n.id, key.epoch, key.artifact)
 			}
 		}

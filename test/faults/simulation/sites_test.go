@@ -12,7 +12,7 @@ import (
 	"llmos/fsm/rounds"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 )
 
 // This file submits arrays that train across sites, and damages their parts.
@@ -87,7 +87,7 @@ func (c *cluster) damagePart() {
 		return
 	}
 	n := Pick(c.World, nodes...)
-	isOther := func(key refKey) bool { return !taskconventions.IsRoundsArtifact(key.artifact) }
+	isOther := func(key refKey) bool { return !isNameOf(stored.Rounds, key.artifact) }
 	keys := slices.DeleteFunc(slices.SortedFunc(maps.Keys(n.store.refs), refKey.compare), isOther)
 	if len(keys) == 0 {
 		return

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 )
 
 // content is the label of a checkpoint, a model or an artifact version.
@@ -190,7 +190,7 @@ func (n *node) SetHoldings(holdings *pb.Holdings, isFirst bool) {
 		} else {
 			digest := s.refs[key].checkpoint.ManifestSha256
 			delete(s.refs, key)
-			n.c.volumes.checkLastCopy(n, taskconventions.VolumeOfArtifact(key.artifact), digest)
+			n.c.volumes.checkLastCopy(n, stored.Purpose(nil, key.artifact, nil).VolumeId, digest)
 		}
 	}
 }

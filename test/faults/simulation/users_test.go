@@ -375,6 +375,8 @@ func (u *users) changeSomething() {
 		fmt.Sprintf(`scale_service {job_id: "policy0", replicas_min: %d, replicas_max: %[1]d}`, 2-u.serviceGPUs),
 		fmt.Sprintf(`change_artifact {user: "ada", as_queue: "team", artifact {name: "base", version: %d}, copies: 3}`, version),
 		fmt.Sprintf(`remove_artifact {user: "ada", as_queue: "team", artifact {name: "base", version: %d}}`, version),
+		fmt.Sprintf(`change_artifact {user: "ada", as_queue: "team", artifact {name: "shards"}, %s}`,
+			Pick(c.World, `pin {reason: "in use"}, copies: 3`, `unpin: true`, `tags: "v1"`)),
 		fmt.Sprintf(`create_reservation {reservation {name: "demo", kind: RESERVATION_KIND_USE, start_ms: %d, end_ms: %d, nodes: 1}}`, now, now+120_000),
 		`remove_reservation {name: "demo"}`))
 }

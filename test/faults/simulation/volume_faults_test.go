@@ -10,6 +10,7 @@ import (
 
 	"llmos/agent/reconcile"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/taskconventions"
 )
 
@@ -123,7 +124,7 @@ type slowCopy struct {
 // isSlowCopy reports whether a holding must wait for its transfer. A node fetches one replica at a time.
 func (s *storeModel) isSlowCopy(h *pb.Holding) bool {
 	c := s.n.c
-	if !taskconventions.IsVolumeArtifact(h.Checkpoint.Artifact) || c.Now() > usersUntil || !c.hasRewrittenVolumes() {
+	if !isNameOf(stored.Volume, h.Checkpoint.Artifact) || c.Now() > usersUntil || !c.hasRewrittenVolumes() {
 		return false
 	}
 	if s.copying == nil {

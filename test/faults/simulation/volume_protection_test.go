@@ -9,7 +9,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
+	"llmos/proto/stored"
 )
 
 // This file checks that the newest clean state of a volume that has had its copies is never lost while one
@@ -87,7 +87,7 @@ func (p *volumePromises) checkRepair(v *pb.Volume) {
 
 func concernsVolumes(c *pb.Command) bool {
 	return c.GetReportVolume() != nil || c.GetChangeVolume() != nil || c.GetRemoveNode() != nil || c.GetCollect() != nil ||
-		taskconventions.IsVolumeArtifact(c.GetHoldArtifact().GetArtifact())
+		isNameOf(stored.Volume, c.GetHoldArtifact().GetArtifact())
 }
 
 func (p *volumePromises) checkDeletedVersion(volumeID string, version *pb.ArtifactVersion) {

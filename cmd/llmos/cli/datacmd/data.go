@@ -2,6 +2,7 @@ package datacmd
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -9,6 +10,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/stored"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
 	"llmos/transport/clienttransfer"
@@ -22,6 +24,9 @@ Refer to a version in one of these ways:
   NAME:TAG          the version that has the tag
   NAME@7            version number 7
   NAME@sha256:HASH  the version that has the content hash
+
+The indices of a job array publish one output. Its name and its tags select all indices, and NAME@7 reads
+one index. A tag, a pin and a number of copies always apply to the whole output.
 
 A job file declares the artifacts that the job reads and creates:
   inputs: [llama:v3, {artifact: corpus, shard: by-rank}]   # in $LLMOS_INPUTS/llama and $LLMOS_INPUTS/corpus
@@ -56,20 +61,22 @@ func dataListCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
 	var f clibase.OutputFormat
 	var as asQueueFlag
+	var internal bool
 	cmd := &cobra.Command{
 		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact",
-		Args:    clibase.RequireArgCount(0, 1, "at most one artifact name"),
-		Long:    "List the artifacts that you can access. With NAME, list the versions of that artifact, newest first.",
+		Args: clibase.RequireArgCount(0, 1, "at most one artifact name"),
+		Long: `List the artifacts that users have made and that you can access. With NAME, list the versions of that
+artifact, newest first.`,
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
 				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
-				list, err := ListArtifacts(ctx, s, name, as.Queue)
+				list, err := listAllPages(ctx, s, &pb.ListArtifactsRequest{Name: name, AsQueue: as.Queue, Internal: internal})
 				if err != nil {
 					return err
 				}
 				if f.JSON || name == "" {
-					return a.PrintResult(&f, list, func() { showArtifacts(a, list) })
+					return a.PrintResult(&f, list, func() { showArtifacts(a, list, internal) })
 				}
 				clibase.ReplaceUserIDs(ctx, s, list.Artifacts[0].Versions, func(v *pb.ArtifactVersion) *string { return &v.User })
 				a.PrintTable(artifactVersionTable(a, list.Artifacts[0], clibase.FetchNodeNames(ctx, s)))
@@ -80,7 +87,16 @@ func dataListCommand(a *clibase.App) *cobra.Command {
 	c.AddFlags(cmd)
 	f.AddFlag(cmd)
 	as.addFlag(cmd)
+	cmd.Flags().BoolVar(&internal, "internal", false, "also list what llmos stores for jobs: code, environments, written files and weights")
 	return cmd
+}
+
+// describeRecord names the version that a request has changed, or the array's output if array is set.
+func describeRecord(name string, version uint64, array string) string {
+	if array != "" {
+		return fmt.Sprintf("%s (all indices of job array %s)", name, clibase.SanitizeLine(array))
+	}
+	return fmt.Sprintf("%s@%d", name, version)
 }
 
 // changeArtifact applies a metadata change to the named artifact version and prints the version
@@ -97,7 +113,7 @@ func changeArtifact(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFla
 		if err != nil {
 			return err
 		}
-		return a.PrintResult(f, resp, func() { a.Printf("%s@%d %s\n", ref.Name, resp.Version, done) })
+		return a.PrintResult(f, resp, func() { a.Printf("%s %s\n", describeRecord(ref.Name, resp.Version, resp.ArrayJobId), done) })
 	})
 }
 
@@ -216,10 +232,13 @@ To see the size of a job's rounds, run llmos why JOB.`,
 		Example: "  llmos data du",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
-				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: as.Queue})
+				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: as.Queue, Internal: true})
 				if err != nil {
 					return err
 				}
+				// The audit log records each read of written files as a download.
+				isWritten := func(v *pb.ArtifactView) bool { return v.Artifact.GetPurpose().GetKind() == stored.WrittenFiles }
+				list.Artifacts = slices.DeleteFunc(list.Artifacts, isWritten)
 				nodes, err := s.ListNodes(ctx, &pb.ListNodesRequest{Detail: true})
 				if err != nil {
 					return err

@@ -8,17 +8,21 @@ import (
 	"strings"
 
 	"llmos/cmd/llmos/cli/clibase"
+	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/transport/objstore"
 )
 
-func showArtifacts(a *clibase.App, list *pb.ListArtifactsResponse) {
+func showArtifacts(a *clibase.App, list *pb.ListArtifactsResponse, withKinds bool) {
 	if len(list.Artifacts) == 0 {
 		a.Eprintf("no artifacts found; to upload an artifact, run: llmos data push PATH NAME\n")
 		return
 	}
 	t := &clibase.Table{Header: []string{"NAME", "NEWEST", "SIZE", "FILES", "MADE", "VERSIONS", "QUEUE", "TAGS"}, RightAligned: map[int]bool{1: true, 2: true, 3: true, 5: true}}
+	if withKinds {
+		t.Header = append(t.Header, "KIND")
+	}
 	for _, v := range list.Artifacts {
 		newest := &pb.ArtifactVersion{}
 		if len(v.Versions) > 0 {
@@ -28,10 +32,39 @@ func showArtifacts(a *clibase.App, list *pb.ListArtifactsResponse) {
 		for _, tag := range v.Artifact.GetTags() {
 			tags = append(tags, fmt.Sprintf("%s@%d", tag.Name, tag.Version))
 		}
-		t.AddRow(clibase.PlainCell(v.Artifact.GetName()), clibase.PlainCell(fmt.Sprintf("@%d", newest.Version)), clibase.PlainCell(humanize.CompactBytes(newest.SizeBytes)), clibase.PlainCell(fmt.Sprint(newest.Files)),
-			clibase.PlainCell(clibase.FormatDuration(a.SinceUnixMilli(newest.CreatedMs))+" ago"), clibase.PlainCell(fmt.Sprint(len(v.Versions))), clibase.PlainCell(cmp.Or(v.Artifact.GetQueue(), "all")), clibase.PlainCell(strings.Join(tags, ", ")))
+		size, files := sumOutput(newest, v.Versions)
+		texts := []string{v.Artifact.GetName(), fmt.Sprintf("@%d", newest.Version), humanize.CompactBytes(size), fmt.Sprint(files),
+			clibase.FormatDuration(a.SinceUnixMilli(newest.CreatedMs)) + " ago", fmt.Sprint(len(v.Versions)),
+			cmp.Or(v.Artifact.GetQueue(), "all"), strings.Join(tags, ", "), describePurpose(v.Artifact.GetPurpose())}
+		var row []clibase.TableCell
+		for _, text := range texts[:len(t.Header)] {
+			row = append(row, clibase.PlainCell(text))
+		}
+		t.AddRow(row...)
 	}
 	a.PrintTable(t)
+}
+
+// sumOutput returns the size and the file count of newest, or of the array's output to which newest belongs.
+func sumOutput(newest *pb.ArtifactVersion, versions []*pb.ArtifactVersion) (size, files int64) {
+	if !arrayoutput.HasSeveralParts(newest) {
+		return newest.SizeBytes, int64(newest.Files)
+	}
+	for _, part := range arrayoutput.Collect(newest, slices.Values(versions)).Parts {
+		size += part.Version.SizeBytes
+		files += int64(part.Version.Files)
+	}
+	return size, files
+}
+
+// describePurpose returns a text such as "code" or "written files of train-1".
+func describePurpose(p *pb.ArtifactPurpose) string {
+	text := strings.TrimPrefix(p.GetKind().String(), "ARTIFACT_KIND_")
+	text = strings.ToLower(strings.ReplaceAll(text, "_", " "))
+	if p.GetJobId() != "" {
+		text += " of " + clibase.SanitizeLine(p.JobId)
+	}
+	return text
 }
 
 // artifactVersionTable returns a table of an artifact's versions and the nodes that store each

@@ -2,6 +2,7 @@ package datacmd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -12,6 +13,7 @@ import (
 
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cmdutil"
+	"llmos/proto/arrayoutput"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
@@ -27,6 +29,7 @@ type dataRemoveFlags struct {
 	match     string
 	user      string
 	all       bool
+	internal  bool
 	dryRun    bool
 	yes       bool
 }
@@ -52,8 +55,9 @@ job. On a terminal, the command asks before it deletes another user's data.
 
 To clean up, replace NAME with --match, --older-than or both. The command then selects among the
 versions that you created, and on a terminal it asks first. It keeps the versions that are pinned or in
-use. It also keeps tagged versions, unless you add --all. Names that start with "_" belong to llmos,
-and are selected only by a pattern that starts with "_".`,
+use. It also keeps tagged versions, unless you add --all.
+
+The output of a job array is selected and kept as a whole. Only NAME@VERSION deletes a single index.`,
 		Example: "  llmos data rm llama@3\n  llmos data rm --all llama\n  llmos data rm --match 'sweep-*' --older-than 30d --dry-run",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if o.selects() {
@@ -87,6 +91,7 @@ and are selected only by a pattern that starts with "_".`,
 	f.StringVar(&o.match, "match", "", "delete your versions of the artifacts whose names match `PATTERN`, in which * does not match /")
 	f.StringVar(&o.olderThan.Text, "older-than", "", "delete your versions that were created more than `DURATION` ago, such as 30d or 12h")
 	f.StringVar(&o.user, "user", "", "with --match or --older-than, delete the versions of `USER` instead of your own")
+	f.BoolVar(&o.internal, "internal", false, "with --match or --older-than, also select what llmos stores for jobs, such as code")
 	f.BoolVar(&o.dryRun, "dry-run", false, "print the versions without deleting them")
 	f.BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
@@ -106,7 +111,7 @@ func (f *dataRemoveFlags) validate(cmd *cobra.Command) error {
 		return clibase.InvalidInputf("--user is empty").Hint("specify a user, or omit --user to delete your own versions")
 	}
 	if !f.selects() {
-		return cmdutil.RejectFlags(cmd.Flags(), "with an artifact argument", "remove the flag", "user")
+		return cmdutil.RejectFlags(cmd.Flags(), "with an artifact argument", "remove the flag", "user", "internal")
 	}
 	return nil
 }
@@ -152,7 +157,7 @@ func removeNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session
 			a.Printf("deleted artifact %s and all its versions\n", ref.Name)
 			return
 		}
-		a.Printf("deleted %s@%d\n", ref.Name, resp.Version)
+		a.Printf("deleted %s\n", describeRecord(ref.Name, resp.Version, resp.ArrayJobId))
 	})
 }
 
@@ -171,6 +176,11 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *clibase.Sess
 		return view, nil
 	}
 	tagged := FindArtifactVersion(view, &pb.ArtifactRef{Tag: ref.Tag})
+	if arrayoutput.IsNamedBy(ref, tagged) {
+		isOther := func(v *pb.ArtifactVersion) bool { return arrayoutput.ID(v) != arrayoutput.ID(tagged) }
+		view.Versions = slices.DeleteFunc(view.Versions, isOther)
+		return view, nil
+	}
 	view.Versions = slices.DeleteFunc(view.Versions, func(v *pb.ArtifactVersion) bool {
 		if ref.Tag != "" {
 			return v != tagged
@@ -222,6 +232,8 @@ func describeOthersData(ctx context.Context, a *clibase.App, s *clibase.Session,
 	what := fmt.Sprintf("%s@%d", ref.Name, view.Versions[0].Version)
 	if f.all {
 		what = "all versions of artifact " + ref.Name
+	} else if len(view.Versions) > 1 {
+		what = describeRecord(ref.Name, 0, arrayoutput.ID(view.Versions[0]))
 	}
 	return fmt.Sprintf("This deletes %s, with data that belongs to %s", what, clibase.SummarizeNames(users)), nil
 }
@@ -256,13 +268,9 @@ func newVersionRemoval(view *pb.ArtifactView, v *pb.ArtifactVersion) *versionRem
 	return removal
 }
 
-// matchesName reports whether --match selects an artifact. Internal artifacts, such as uploaded code,
-// have their own retention, so a pattern must name them explicitly.
+// matchesName reports whether --match selects an artifact.
 func (f *dataRemoveFlags) matchesName(name string) bool {
 	pattern := strings.TrimPrefix(f.match, jobspec.ArtifactScheme)
-	if strings.HasPrefix(name, "_") && !strings.HasPrefix(pattern, "_") {
-		return false
-	}
 	matches, _ := path.Match(pattern, name) // validate has checked the pattern
 	return matches || pattern == ""
 }
@@ -271,7 +279,7 @@ func (f *dataRemoveFlags) matchesName(name string) bool {
 func selectVersions(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.Queue, ReportUse: true})
+	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.Queue, ReportUse: true, Internal: f.internal})
 	if err != nil {
 		return nil, err
 	}
@@ -288,23 +296,39 @@ func selectVersions(ctx context.Context, a *clibase.App, s *clibase.Session, f *
 	} else if !slices.ContainsFunc(versions, isOwned) { // --user is a name
 		clibase.ReplaceUserIDs(ctx, s, versions, func(v *pb.ArtifactVersion) *string { return &v.User })
 	}
+	isExcluded := func(v *pb.ArtifactVersion) bool {
+		return !isOwned(v) || !f.olderThan.Accepts(a.SinceUnixMilli(v.CreatedMs))
+	}
 	for _, view := range list.Artifacts {
 		if !f.matchesName(view.Artifact.Name) {
 			continue
 		}
-		for _, v := range slices.Backward(view.Versions) {
-			if !isOwned(v) || !f.olderThan.Accepts(a.SinceUnixMilli(v.CreatedMs)) {
-				continue
+		slices.Reverse(view.Versions)
+		for _, record := range arrayoutput.Records(view.Versions) {
+			if !slices.ContainsFunc(record, isExcluded) {
+				removals = append(removals, f.newRecordRemovals(view, record)...)
 			}
-			removal := newVersionRemoval(view, v)
-			tag := slices.IndexFunc(view.Artifact.Tags, func(t *pb.ArtifactTag) bool { return t.Version == v.Version })
-			if removal.Kept == "" && tag >= 0 && !f.all {
-				removal.Kept = "the version has the tag " + view.Artifact.Tags[tag].Name
-			}
-			removals = append(removals, removal)
 		}
 	}
 	return removals, nil
+}
+
+// newRecordRemovals returns the removals of a record's versions. A reason to keep one version keeps all.
+func (f *dataRemoveFlags) newRecordRemovals(view *pb.ArtifactView, record []*pb.ArtifactVersion) (removals []*versionRemoval) {
+	kept := ""
+	for _, v := range record {
+		removal := newVersionRemoval(view, v)
+		kept = cmp.Or(kept, removal.Kept)
+		tag := slices.IndexFunc(view.Artifact.Tags, func(t *pb.ArtifactTag) bool { return t.Version == v.Version })
+		if tag >= 0 && !f.all {
+			kept = cmp.Or(kept, "the version has the tag "+view.Artifact.Tags[tag].Name)
+		}
+		removals = append(removals, removal)
+	}
+	for _, removal := range removals {
+		removal.Kept = kept
+	}
+	return removals
 }
 
 // removeSelectedVersions deletes a selection. It continues after a version that the servers reject, because

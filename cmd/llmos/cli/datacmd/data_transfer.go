@@ -290,9 +290,6 @@ func DownloadArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, t
 		}
 		return s.DiagnoseError(pullArrayOutput(ctx, a, output, source, p, dest))
 	}
-	if ref.Tag != "" && arrayoutput.HasSeveralParts(v) {
-		a.Eprintf("warning: the tag %s names only the output of job %s, which is one index of a job array\n", clibase.SanitizeLine(ref.Tag), clibase.SanitizeLine(v.JobId))
-	}
 	return s.DiagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.Name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
 }
 

@@ -13,7 +13,11 @@ const versionPageSize = 1000
 // It requests the versions of a named artifact in pages, because the outputs of large arrays can
 // exceed the size limit of a message.
 func ListArtifacts(ctx context.Context, s *clibase.Session, name, queue string) (*pb.ListArtifactsResponse, error) {
-	req := &pb.ListArtifactsRequest{Name: name, AsQueue: queue, VersionLimit: versionPageSize}
+	return listAllPages(ctx, s, &pb.ListArtifactsRequest{Name: name, AsQueue: queue})
+}
+
+func listAllPages(ctx context.Context, s *clibase.Session, req *pb.ListArtifactsRequest) (*pb.ListArtifactsResponse, error) {
+	req.VersionLimit = versionPageSize
 	list, err := s.ListArtifacts(ctx, req)
 	if err != nil {
 		return nil, err

@@ -52,7 +52,7 @@ func continueFrom(ctx context.Context, a *clibase.App, s *clibase.Session, id st
 		return err
 	}
 	a.PrintWarnings(files.Warnings)
-	if !taskconventions.IsWrittenFilesArtifact(files.Artifact.GetName()) {
+	if files.Artifact == nil {
 		a.Eprintf("note: the cluster has stored no files that %s wrote; to check its node, run: llmos pull %[1]s\n", id)
 		return nil
 	}

@@ -13,7 +13,6 @@ export interface ArtifactVersion {
   node_ids: string[];
   pin: { reason: string } | null;
   job_id: string;
-  keep_ms: string;
 }
 
 export interface ArtifactView {

@@ -14,10 +14,7 @@ import type { QueueView } from './types';
 
 const maxArtifacts = 1000;
 const pageSize = 50;
-const versionFields = ['version', 'size_bytes', 'created_ms', 'node_ids', 'keep_ms'].map((name) => `artifacts.versions.${name}`);
-
-/** Reports whether an artifact is uploaded code or a built environment. */
-const isProjectArtifact = (view: ArtifactView): boolean => /\/(code\/[\w-]+|env)-[0-9a-f]{8,}(-workspace)?$/.test(view.artifact.name) && Number(view.versions[0]?.keep_ms) > 0;
+const versionFields = ['version', 'size_bytes', 'created_ms', 'node_ids'].map((name) => `artifacts.versions.${name}`);
 
 /** Returns the unfinished jobs and services that read any version of an artifact. */
 function activeConsumers(view: ArtifactView, byVersion: Map<string, Map<string, Consumer>>): Consumer[] {
@@ -68,15 +65,17 @@ function ArtifactTable({ artifacts }: { artifacts: ArtifactView[] }): JSX.Elemen
 
 export function ArtifactsPage(): JSX.Element {
   const query = new URLSearchParams({ as_queue: chosen('queue'), after: chosen('cursor'), limit: String(maxArtifacts) });
+  if (chosen('internal')) query.set('internal', 'true');
   const { data, error } = useLive<Artifacts>(only(`/artifacts?${query}`, 'more', 'artifacts.artifact', ...versionFields), anything);
   const queues = useLive<{ queues: QueueView[] }>('/queues', (c) => c.queues).data?.queues ?? [];
   const queueOptions = queues.map(({ queue }): [string, string] => [queue.name, queue.name]);
-  const shown = data?.artifacts.filter((view) => !isProjectArtifact(view) && view.artifact.name.includes(chosen('name')));
+  const shown = data?.artifacts.filter((view) => view.artifact.name.includes(chosen('name')));
   return <main>
     <h1>Models and datasets</h1>
     <div class="filters">
       <Filter name="name" label="Filter by name" />
       {queues.length > 1 && <Choice name="queue" label="Queue" options={[['', 'Your queue'], ...queueOptions]} />}
+      <Choice name="internal" label="Show" options={[['', 'Made by users'], ['true', 'Also code and environments']]} />
     </div>
     {shown ? <ArtifactTable artifacts={shown} /> : <Missing error={error} what="artifacts" />}
     {data?.more && <p class="more"><a href={choose({ cursor: data.artifacts.at(-1)?.artifact.name ?? '', page: '' })}>Search the next {whole(maxArtifacts)} artifacts</a></p>}
