@@ -1,10 +1,12 @@
 package jobtest
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"llmos/proto/util/removeall"
 )
@@ -47,6 +49,27 @@ func TestRestoreKeepsHardLinksAndDirectoryModes(t *testing.T) {
 			if got := os.SameFile(stat(name), stat("step-1/data/train.txt")); got != isLink {
 				t.Errorf("after step %d, %s is a hard link: %v, want %v", step, name, got, isLink)
 			}
+		}
+	}
+}
+
+func TestRestoreHasTemporaryEntriesOfAllRanks(t *testing.T) {
+	for _, saving := range [][]int{{0}, {0, 1}} {
+		for _, name := range []string{"tmp/data.bin", ".cache/blob", "temp_77/data.bin", "temp_1.npy"} {
+			t.Run(fmt.Sprint(name, " saved by ", saving), func(t *testing.T) {
+				j := newShardedJob(t, false, 2, outSpec())
+				j.tasks[1].files.writeWholeFile(name, "\x00data")
+				for step := 1; step <= 2; step++ {
+					j.clock.now = j.clock.now.Add(time.Second)
+					j.save(step, saving...)
+					j.crash()
+					j.startAttempt()
+					got := readTree(t, j.tasks[0].files.dir)
+					if resumed := j.tasks[1].getenv("LLMOS_RESUME_STEP"); resumed != fmt.Sprint(step) || got[name] != "\x00data" {
+						t.Fatalf("the job resumes from step %q with %q, want step %d with %s", resumed, summarizeFiles(got), step, name)
+					}
+				}
+			})
 		}
 	}
 }
