@@ -174,7 +174,7 @@ func TestRoundsAreNotAnArtifactForAnyUser(t *testing.T) {
 	ref := &pb.ArtifactRef{Name: name, Version: storedPart}
 	for _, test := range []struct{ user, queue string }{{"bea", "blue"}, {"oscar", "blue"}, {"rita", "red"}, {"admin", "red"}} {
 		api := c.clusterClient(test.user)
-		if list, err := api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{}); err != nil || len(list.Artifacts) > 0 {
+		if list, err := api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Internal: true}); err != nil || len(list.Artifacts) > 0 {
 			t.Errorf("ListArtifacts() by %s = %v, %v; want no artifacts", test.user, list, err)
 		}
 		reader := withInput(teamJobSpec("reader", test.queue), name)

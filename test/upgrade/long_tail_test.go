@@ -175,7 +175,7 @@ func checkServerReportsSameObjects(t *testing.T, dir string, r release, report r
 func describeObjects(c *fixture.Cluster, r release) map[string]string {
 	objects := map[string]string{}
 	describeJobs(c, objects)
-	artifacts, err := c.API.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{})
+	artifacts, err := c.API.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Internal: true})
 	c.Must(err)
 	for _, listed := range artifacts.Artifacts {
 		describeArtifact(c, listed.Artifact.Name, objects)

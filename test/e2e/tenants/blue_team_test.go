@@ -117,7 +117,7 @@ func (c *tenantCluster) describeBlueObjects(blue *blueTeam) string {
 		j := v.Job
 		add(j.Id, j.State, j.Epoch, j.User, j.Held, j.SavedStep, j.Serving.GetRevision(), j.Serving.GetConflicts(), j.Spec)
 	}
-	artifacts, err := bea.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{AsQueue: "blue"})
+	artifacts, err := bea.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{AsQueue: "blue", Internal: true})
 	c.Must(err)
 	add(artifacts.Artifacts)
 	volumes, err := bea.api.ListVolumes(c.Ctx, &pb.ListVolumesRequest{Queue: "blue"})

@@ -251,7 +251,7 @@ func (c *tenantCluster) checkRedDataHasNoMarker() {
 			c.checkNoMarker(fmt.Sprint(method, " of ", v.Job.Spec), text)
 		}
 	}
-	artifacts, err := olga.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{})
+	artifacts, err := olga.api.ListArtifacts(c.Ctx, &pb.ListArtifactsRequest{Internal: true})
 	c.Must(err)
 	dir, files := c.T.TempDir(), 0
 	for i, a := range artifacts.Artifacts {
