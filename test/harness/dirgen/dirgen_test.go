@@ -88,7 +88,7 @@ ln -s ../near near; ln -s ../../far far; ln -s ../dir dir`)
 	}{
 		{PushRules(), []string{"absolute", "dir", "far", "near"}},
 		{CodeRules(), []string{"absolute", "dangling", "dir", "far", "near"}},
-		{CheckpointRules(filepath.Join(dir, "work")), []string{"absolute", "near"}},
+		{CheckpointRules(filepath.Join(dir, "work"), "d"), []string{"absolute", "near"}},
 	} {
 		var got []string
 		for _, d := range Diff(expect(t, row.rules, dir, "work/d"), expect(t, Rules{}, dir, "work/d")) {

@@ -25,7 +25,7 @@ type Entry struct {
 	Size       int64
 	Hash       [sha256.Size]byte
 	ModifiedNS int64
-	FirstLink  string // the first path of the listing with the same inode
+	FirstLink  string // the first path with the same inode; empty for the copy of a link's target, which can share an inode
 	DiskBytes  int64
 }
 
@@ -37,9 +37,10 @@ type Rules struct {
 	FollowsOuterLinks bool
 	// OmitsDanglingOuterLinks omits a link that leaves the directory and has no target.
 	OmitsDanglingOuterLinks bool
-	// WorkDir, if set, is a task's working directory. A link to a file elsewhere in WorkDir becomes a copy, and an
-	// absolute link into the stored directory becomes relative.
+	// WorkDir, if set, is a task's working directory. A link to a file elsewhere in WorkDir becomes a copy.
 	WorkDir string
+	// CheckpointDir, if set, contains the directory. An absolute link into CheckpointDir becomes relative.
+	CheckpointDir string
 }
 
 // PushRules returns the rules of pushes and outputs.
@@ -48,8 +49,10 @@ func PushRules() Rules { return Rules{FollowsOuterLinks: true} }
 // CodeRules returns the rules of code snapshots.
 func CodeRules() Rules { return Rules{FollowsOuterLinks: true, OmitsDanglingOuterLinks: true} }
 
-// CheckpointRules returns the rules of the checkpoints of a task with the given working directory.
-func CheckpointRules(workDir string) Rules { return Rules{WorkDir: workDir} }
+// CheckpointRules returns the rules of the checkpoints of a task with the given working directory and checkpoint.path.
+func CheckpointRules(workDir, path string) Rules {
+	return Rules{WorkDir: workDir, CheckpointDir: filepath.Join(workDir, path)}
+}
 
 // Read lists a directory as it is.
 func Read(dir string) (Listing, error) { return Rules{}.Expect(dir) }
@@ -88,7 +91,7 @@ func (r *reader) addTree(top, topName string) error {
 			return nil
 		}
 		stat := info.Sys().(*syscall.Stat_t)
-		if firstLinks[stat.Ino] == "" {
+		if firstLinks[stat.Ino] == "" && topName == "." {
 			firstLinks[stat.Ino] = name
 		}
 		hash, err := hashFile(path)
@@ -112,12 +115,14 @@ func (r *reader) addLink(top, path, name string) error {
 	resolved, resolveErr := filepath.EvalSymlinks(path)
 	switch {
 	case isDirectInnerLink(top, path, target):
+	case r.CheckpointDir != "" && isWithin(target, r.CheckpointDir):
+		target, err = filepath.Rel(filepath.Dir(path), target)
 	case resolveErr != nil:
 		if r.OmitsDanglingOuterLinks {
 			return nil
 		}
 	case isWithin(resolved, top):
-		if r.FollowsOuterLinks || r.WorkDir != "" && filepath.IsAbs(target) {
+		if r.FollowsOuterLinks {
 			target, err = filepath.Rel(filepath.Dir(path), resolved)
 		}
 	case r.FollowsOuterLinks, r.WorkDir != "" && isWithin(resolved, r.WorkDir) && isRegular(resolved):
@@ -152,15 +157,18 @@ func hashFile(path string) (sum [sha256.Size]byte, err error) {
 	return [sha256.Size]byte(hash.Sum(nil)), err
 }
 
-// WithoutWriteBits returns the listing without write permissions. An input can be read-only, so apply
-// WithoutWriteBits to both sides of its comparison.
-func (l Listing) WithoutWriteBits() Listing {
-	result := Listing{}
+// AsInput returns the listing that an input must have, for a comparison with got. Each entry of an input can be
+// read-only. A large file can be a link to a node's stored copy, which has all read permissions.
+func (l Listing) AsInput(got Listing) Listing {
+	want := Listing{}
 	for name, e := range l {
-		e.Mode &^= 0o222
-		result[name] = e
+		readOnly := e.Mode &^ 0o222
+		if mode := got[name].Mode; mode == readOnly || mode == readOnly|0o444 && e.Size >= largeFileBytes {
+			e.Mode = mode
+		}
+		want[name] = e
 	}
-	return result
+	return want
 }
 
 // A Difference describes one property of one entry.
@@ -186,7 +194,7 @@ func Diff(got, want Listing) []Difference {
 		}
 		switch g, w := got[name], want[name]; {
 		case got.typeOf(name) != want.typeOf(name):
-			add("type", "%s", got.typeOf(name), want.typeOf(name))
+			add("type", "%s", got.typeOf(name)+g.arrow(), want.typeOf(name)+w.arrow())
 		case g.Target != w.Target:
 			add("target", "%q", g.Target, w.Target)
 		case g.Size != w.Size:
@@ -197,13 +205,21 @@ func Diff(got, want Listing) []Difference {
 			add("mode", "%v", g.Mode, w.Mode)
 		case g.ModifiedNS != w.ModifiedNS:
 			add("time", "%d", g.ModifiedNS, w.ModifiedNS)
-		case g.FirstLink != w.FirstLink:
+		case g.FirstLink != w.FirstLink && w.FirstLink != "":
 			add("first hard link", "%q", g.FirstLink, w.FirstLink)
 		case w.Size > largeFileBytes/2 && w.DiskBytes < w.Size/8 && g.DiskBytes > g.Size/2:
 			add("allocated size", "%d", g.DiskBytes, w.DiskBytes)
 		}
 	}
 	return differences
+}
+
+// arrow formats the target of a symbolic link.
+func (e Entry) arrow() string {
+	if e.Target == "" {
+		return ""
+	}
+	return fmt.Sprintf(" -> %q", e.Target)
 }
 
 func (l Listing) typeOf(name string) string {
