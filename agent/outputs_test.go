@@ -1,12 +1,14 @@
 package agent
 
 import (
+	"maps"
 	"testing"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/wait"
+	"llmos/transport/dirtree"
 )
 
 // TestEarlyEvictionOfOutputsDoesNotFailTask covers servers that acknowledge a task's outputs and
@@ -56,17 +58,37 @@ func TestTaskFailsIfStoredOutputIsCorrupt(t *testing.T) {
 	r.waitForUnstoredOutput("cannot store output a as artifact first: " + cause)
 }
 
+func TestOutputKeepsLinksWhoseTargetsCannotBeCopied(t *testing.T) {
+	r := newTestAgent(t, t.TempDir())
+	a := shellTask("j-1.e1.r0", `mkdir out a b; ln -s ../x out/gone; ln -s .. out/up; ln -s ../a out/l; ln -s ../b a/l; ln -s ../a b/l`)
+	a.Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "made"}}
+	r.assignTasks(a)
+	wait.For(t, "the output to be stored", func() bool { return len(r.content.Store.Refs()) > 0 })
+	c, err := r.content.Store.Open(r.content.Store.Refs()[0].Digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = c.Close() }()
+	tree, err := dirtree.Read(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := map[string]string{}
+	for _, e := range tree.Entries {
+		got[e.Path] = e.Link
+	}
+	if want := map[string]string{".": "", "gone": "../x", "up": "..", "l": "", "l/l": "", "l/l/l": "../a"}; !maps.Equal(got, want) {
+		t.Errorf("the output has the entries and link targets %v, want %v", got, want)
+	}
+}
+
 // TestTaskFailsIfOutputCannotBeStored checks the reason for each kind of failure.
 func TestTaskFailsIfOutputCannotBeStored(t *testing.T) {
 	const advice = "; remove the link, or copy its target"
 	for script, reason := range map[string]string{
-		`true`:                        "out does not exist in the working directory",
-		`ln -s ../gone out`:           "out does not exist in the working directory",
-		`mkdir out; ln -s ../x out/l`: "cannot follow the symbolic link out/l: no such file or directory" + advice,
-		`mkdir out; ln -s .. out/l`:   "cannot follow the symbolic link out/l: the target contains the link" + advice,
-		`mkdir out a b; ln -s ../a out/l; ln -s ../b a/l; ln -s ../a b/l`: "cannot follow the symbolic link out/l/l/l: " +
-			"the target contains the link" + advice,
-		`mkdir out; ln -s /proc/self/environ out/l`: "cannot follow the symbolic link out/l: " + taskfs.ErrHidden.Error() + advice,
+		`true`:              "out does not exist in the working directory",
+		`ln -s ../gone out`: "out does not exist in the working directory",
+		`mkdir out; ln -s /proc/self/environ out/l`: "cannot read out/l: cannot follow the symbolic link: " + taskfs.ErrHidden.Error() + advice,
 	} {
 		t.Run(script, func(t *testing.T) {
 			r := newTestAgent(t, t.TempDir())

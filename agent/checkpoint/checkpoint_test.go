@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,6 +15,7 @@ import (
 
 	"llmos/test/harness/wait"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -236,11 +238,14 @@ func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
 	k.writeFile("ckpt/step-5/.done", "")
 	k.writeFile("ckpt/step-5/odd \"name\"\n", "x")
 	k.writeFile("ckpt/six.pt", "file")
-	if err := os.Symlink("model.bin", filepath.Join(k.dir, "ckpt/step-5/link")); err != nil {
-		t.Fatal(err)
+	for name, target := range map[string]string{"link": "model.bin", "copy": "../six.pt", "outside": os.DevNull} {
+		if err := os.Symlink(target, filepath.Join(k.dir, "ckpt/step-5", name)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	for path, want := range map[string]map[string]string{
-		"ckpt/step-5": {"step-5": "drwxr-xr-x", "step-5/model.bin": "-rw-r----- weights", "step-5/link": "-rw-r----- weights", "step-5/opt": "drwxr-xr-x",
+		"ckpt/step-5": {"step-5": "drwxr-xr-x", "step-5/model.bin": "-rw-r----- weights", "step-5/opt": "drwxr-xr-x",
+			"step-5/link": "Lrwxrwxrwx weights", "step-5/copy": "-rw-r----- file", "step-5/outside": "Lrwxrwxrwx ",
 			"step-5/opt/state": "-rw-r----- " + strings.Repeat("m", 3<<20), "step-5/opt/empty": "-rw-r----- ", "step-5/odd \"name\"\n": "-rw-r----- x"},
 		"ckpt/six.pt": {"six.pt": "-rw-r----- file"},
 	} {
@@ -249,7 +254,7 @@ func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
 		copyContent(t, k.store, far, ref.Digest)
 		destDir := filepath.Join(t.TempDir(), "resume")
 		for range 2 { // The second staging replaces the first.
-			got, err := far.Stage(context.Background(), ref.Digest, destDir, -1, -1, chunk.ReadOnly)
+			got, err := dirtree.Stage(context.Background(), far.Store, ref.Digest, destDir, stageOptions)
 			if err != nil || got != filepath.Join(destDir, filepath.Base(path)) {
 				t.Fatalf("Stage() = %s, %v; want %s", got, err, filepath.Join(destDir, filepath.Base(path)))
 			}
@@ -283,15 +288,11 @@ func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 		}
 	}
 	k.writeFile("ckpt/a/good", "x")
-	link(outside, "ckpt/a/passwd")
 	link(outside, "ckpt/b")
-	link("..", "ckpt/c/up")
 	link(filepath.Dir(outside), "out")
 	link("missing", "ckpt/d/dangling")
 	for path, want := range map[string]string{
-		"ckpt/a":     "a/passwd is a symbolic link that points outside the working directory",
 		"ckpt/b":     "b is a symbolic link that points outside the working directory",
-		"ckpt/c":     "c/up is a symbolic link to a directory outside the stored directory",
 		"out/secret": "secret is a symbolic link that points outside the working directory",
 		"ckpt/none":  "ckpt/none does not exist in the working directory",
 	} {
@@ -369,11 +370,16 @@ func TestCorruptContentIsDetectedAndNotStaged(t *testing.T) {
 		k.writeFile("ckpt/step-5/a", "first")
 		k.writeFile("ckpt/step-5/b", "weights")
 		ref := k.mustStoreCheckpoint("ckpt/step-5")
-		if err := damage.do(filepath.Join(k.store.testObjectDir(ref.Digest), "2")); err != nil {
+		m, err := k.store.Manifest(ref.Digest)
+		if err != nil {
+			t.Fatal(err)
+		}
+		file, _ := m.FindFile("step-5/b")
+		if err := damage.do(filepath.Join(k.store.testObjectDir(ref.Digest), strconv.Itoa(file))); err != nil {
 			t.Fatal(err)
 		}
 		destDir := filepath.Join(t.TempDir(), "resume")
-		if _, err := k.store.Stage(ctx, ref.Digest, destDir, -1, -1, chunk.ReadOnly); !errors.Is(err, ErrCorrupt) {
+		if _, err := dirtree.Stage(ctx, k.store.Store, ref.Digest, destDir, stageOptions); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: Stage() returned %v, want ErrCorrupt", damage.name, err)
 		}
 		if remaining := readTree(t, filepath.Dir(destDir)); len(remaining) != 0 {
@@ -472,3 +478,5 @@ func TestDirectoryWatcherReportsRenamedEntries(t *testing.T) {
 		t.Error("WatchRenames() accepted a path above the working directory, want an error")
 	}
 }
+
+var stageOptions = dirtree.StageOptions{UID: -1, GID: -1, Access: chunk.ReadOnly}

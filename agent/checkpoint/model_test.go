@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -34,9 +35,9 @@ func treeOfSaves(t *testing.T, saves string) (*chunk.Manifest, *savetree.Index) 
 		}
 		x.Entries = append(x.Entries, e)
 	}
-	list, err := chunk.ListTree(t.Context(), path.Join(d.root.Name(), "out", chunk.TreeName), chunk.TreeName, nil)
+	list, err := dirtree.Local(path.Join(d.root.Name(), "out", chunk.TreeName)).Walk(t.Context(), chunk.TreeName, nil)
 	d.failOnError(err)
-	files, err := chunk.HashListing(t.Context(), list, func(int64) {})
+	files, err := list.Hash(t.Context(), nil)
 	d.failOnError(err)
 	return files.Manifest(), x
 }

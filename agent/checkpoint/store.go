@@ -8,9 +8,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net/url"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -18,6 +20,7 @@ import (
 	"llmos/proto/limits"
 	"llmos/proto/util/atomicfile"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 const (
@@ -124,22 +127,69 @@ type Source struct {
 	TaskExited bool       // the task has exited, so the files no longer change
 	// The files are never rewritten, so the store may hard-link them instead of copying.
 	HardLink bool
-	Verify   func() error // see chunk.Source.Verify
+	Verify   func() error // see chunk.TreeSource.Verify
 
 	FallbackLevel uint32 // see Ref.FallbackLevel
 	WorldSize     int32  // see Ref.WorldSize
 	Proof         string // see Ref.Proof
 }
 
+// NewRef returns the Ref of the content m.
+func NewRef(key Key, m *chunk.Manifest) Ref {
+	files, bytes := dirtree.Measure(m)
+	return Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: bytes, Files: files}
+}
+
+func (src *Source) walk(ctx context.Context) (*dirtree.Listing, error) {
+	o := dirtree.WalkOptions{Owner: dirtree.OwnerOrNil(src.Owner, 0), ResolveLink: src.resolveLink}
+	o.Skip = func(e *dirtree.ListedEntry) bool { return e.Path == doneMarker }
+	l, err := dirtree.Walk(ctx, src.Root, src.Path, path.Base(src.Path), o)
+	switch {
+	case err == nil, ctx.Err() != nil, errors.Is(err, ErrChanged):
+		return l, err
+	case chunk.IsSymlinkEscape(src.Root, src.Path, err):
+		err = fmt.Errorf("%s is a symbolic link that points outside the working directory", path.Base(src.Path))
+	case errors.Is(err, fs.ErrNotExist):
+		err = fmt.Errorf("%s does not exist in the working directory", src.Path)
+	}
+	return nil, chunk.DetailedError{Kind: ErrRejected, Detail: err}
+}
+
+// resolveLink implements dirtree.WalkOptions.ResolveLink. A link to a file elsewhere in the working directory becomes a
+// copy, and an absolute link into the checkpoint becomes relative.
+func (src *Source) resolveLink(name, target, _ string) (string, error) {
+	top := filepath.Join(src.Root.Name(), src.Path)
+	if inner, err := filepath.Rel(top, target); err == nil && filepath.IsLocal(inner) {
+		return filepath.Rel(path.Dir(name), inner)
+	}
+	info, err := src.Root.Stat(path.Join(src.Path, name))
+	if errors.Is(err, fs.ErrNotExist) && !src.TaskExited { // the script may still write the target
+		return "", ErrChanged
+	}
+	if err == nil && info.Mode().IsRegular() && !dirtree.IsInnerLink(name, target) {
+		return "", nil
+	}
+	return target, nil
+}
+
 // AddCheckpoint copies a task's checkpoint into the store under key. The checkpoint becomes visible
 // only after all of it is on disk. The error may wrap ErrRejected, ErrChanged or ErrNoSpace.
 func (s *Store) AddCheckpoint(ctx context.Context, src Source, key Key, savedMS int64) (Ref, error) {
-	m, err := s.Add(ctx, chunk.Source{Root: src.Root, Path: src.Path, OwnerUID: src.Owner, SkipName: doneMarker, Quiescent: src.TaskExited, HardLink: src.HardLink, Verify: src.Verify})
+	l, err := src.walk(ctx)
+	if err != nil {
+		return Ref{}, err
+	}
+	// The model's files stay files of the manifest, so that a service can take them as weights.
+	m, err := l.Save(ctx, s.Store, dirtree.SaveOptions{FewFiles: dirtree.MaxOwnFiles, HardLink: src.HardLink, Verify: src.Verify})
 	if err != nil {
 		return Ref{}, err
 	}
 	defer s.Unpin(m.Digest())
-	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS, FallbackLevel: src.FallbackLevel, WorldSize: src.WorldSize, Proof: src.Proof}
+	ref := NewRef(key, m)
+	ref.SavedMS = savedMS
+	ref.FallbackLevel = src.FallbackLevel
+	ref.WorldSize = src.WorldSize
+	ref.Proof = src.Proof
 	return ref, s.PutRef(ref)
 }
 

@@ -2,14 +2,12 @@ package codecopy
 
 import (
 	"context"
-	"errors"
-	"io/fs"
 	"maps"
 	"path"
 	"slices"
 	"strings"
 
-	"llmos/agent/taskfs"
+	"llmos/transport/dirtree"
 )
 
 // FindChange returns one path in which a running task's directory differs from its uploaded code,
@@ -19,50 +17,44 @@ func FindChange(ctx context.Context, taskDir string, excluded []string) (string,
 	if err != nil {
 		return "", err
 	}
-	w := &Written{}
-	if err := w.openHome(taskDir); err != nil {
-		return "", err
-	}
-	defer w.Close()
 	isExcluded := func(name string) bool {
 		return slices.ContainsFunc(excluded, func(dir string) bool { return strings.HasPrefix(name+"/", dir+"/") })
 	}
 	missing := maps.Clone(x.Files)
-	found := ""
-	err = w.home.Walk(func(e *taskfs.Entry) error {
-		name := path.Join(e.Dir, e.Name)
-		_, isInstalled := x.Files[name]
-		delete(missing, name)
+	delete(missing, ".")
+	var added, changed string
+	w := &Written{}
+	err = w.walkHome(ctx, taskDir, func(e *dirtree.ListedEntry) (skip bool) {
+		_, isInstalled := x.Files[e.Path]
+		delete(missing, e.Path)
 		switch {
-		case isExcluded(name) || e.Depth == maxScanDepth:
-			return fs.SkipDir
-		case !isInstalled && (found != "" || isProgramState(e)):
-			return fs.SkipDir
-		case e.IsDir():
+		case changed != "" || isExcluded(e.Path), !isInstalled && (added != "" || isProgramState(e)):
+			return true
+		case e.Mode.IsDir():
 		case !isInstalled:
-			found = name
-		case !x.isUnchanged(name, fileState{e.Stat.Size, e.Stat.Mtim.Nano()}, fileIdentity{e.Stat.Mode, e.Stat.Ino}):
-			found = name
-			return fs.SkipAll
+			added = e.Path
+		case !x.isUnchangedEntry(e):
+			changed = e.Path
 		}
-		return ctx.Err()
+		return false
 	})
-	if errors.Is(err, fs.SkipAll) {
-		return found, nil
-	} else if err != nil {
+	if err != nil {
 		return "", err
+	}
+	if w.Close(); changed != "" {
+		return changed, nil
 	}
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
 		if !isExcluded(name) {
 			return name, nil
 		}
 	}
-	return found, nil
+	return added, nil
 }
 
 // isProgramState reports whether a new entry is a cache or a shell's history. The working directory
 // is also HOME.
-func isProgramState(e *taskfs.Entry) bool {
-	isHidden := e.Depth == 1 && strings.HasPrefix(e.Name, ".")
-	return e.Name == "__pycache__" || isHidden && (e.IsDir() || strings.HasSuffix(e.Name, "_history"))
+func isProgramState(e *dirtree.ListedEntry) bool {
+	isHidden := path.Dir(e.Path) == "." && strings.HasPrefix(e.Path, ".")
+	return path.Base(e.Path) == "__pycache__" || isHidden && (e.Mode.IsDir() || strings.HasSuffix(e.Path, "_history"))
 }

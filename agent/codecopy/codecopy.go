@@ -4,6 +4,7 @@
 package codecopy
 
 import (
+	"context"
 	"encoding/gob"
 	"errors"
 	"fmt"
@@ -124,7 +125,12 @@ func DropSaves(taskDir string, saves []string) error {
 			dir = path.Dir(dir)
 		}
 	}
-	if IsHomeEmpty(taskDir) {
+	left, err := Scan(context.Background(), taskDir, nil)
+	if err != nil {
+		return err
+	}
+	defer left.Close()
+	if left.IsEmpty() && len(left.Unreadable()) == 0 {
 		return exec.ReleaseWorkdir(taskDir)
 	}
 	return nil
@@ -139,7 +145,8 @@ type cleaner struct {
 	keepAll bool // the directory contains a result that could not be stored, in an unknown place
 }
 
-// cleanDir deletes the entries of dir that are not results, and reports whether any entry is left.
+// cleanDir deletes the entries of dir that are not results, and reports whether a file is left. Links and
+// empty directories alone are no reason to keep a working directory.
 func (c *cleaner) cleanDir(dir string, depth int) (kept bool, err error) {
 	d, err := c.root.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
 	if err != nil {
@@ -147,6 +154,11 @@ func (c *cleaner) cleanDir(dir string, depth int) (kept bool, err error) {
 	}
 	names, err := d.Readdirnames(-1)
 	d.Close()
+	defer func() {
+		if _, isInstalled := c.index.Files[dir]; isInstalled || len(names) > 0 {
+			_ = c.root.Remove(dir) // fails unless the directory has become empty
+		}
+	}()
 	for _, name := range names {
 		entryKept, entryErr := c.cleanEntry(path.Join(dir, name), depth)
 		if kept = kept || entryKept; err == nil {
@@ -167,12 +179,12 @@ func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
 	case info.IsDir() && depth == 0:
 		return true, nil
 	case info.IsDir():
-		if kept, err = c.cleanDir(name, depth-1); kept || err != nil {
-			return true, err
-		}
+		return c.cleanDir(name, depth-1)
 	case c.index.isUnchanged(name, stateOf(info), identityOf(info)):
 	case info.Mode().IsRegular(), c.keepAll:
 		return true, nil
+	case info.Mode()&fs.ModeSymlink != 0:
+		return false, nil
 	}
 	return false, c.root.Remove(name)
 }

@@ -2,6 +2,7 @@ package codecopy
 
 import (
 	"bytes"
+	"context"
 	"encoding/gob"
 	"errors"
 	"io/fs"
@@ -13,12 +14,11 @@ import (
 	"syscall"
 	"unicode/utf8"
 
-	"golang.org/x/sys/unix"
-
 	"llmos/agent/ondemand"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/atomicfile"
+	"llmos/transport/dirtree"
 )
 
 // indexFile is the file in a task directory that lists the installed files. The task cannot write it.
@@ -56,38 +56,17 @@ func identityOf(info fs.FileInfo) fileIdentity {
 // indexDir lists a directory that no task has used yet, and also returns the newest change time.
 func indexDir(dir string) (x index, newestChangeNS int64, err error) {
 	x = index{Files: map[string]fileState{}, Identities: map[string]fileIdentity{}, ChangedNS: map[string]int64{}}
-	// Calls relative to the parent directory save the lookup of a long path for every file.
-	var add func(parent int, base, name string) error
-	add = func(parent int, base, name string) error {
-		var st unix.Stat_t
-		if err := unix.Fstatat(parent, base, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-			return &fs.PathError{Op: "stat", Path: name, Err: err}
-		}
-		x.Files[name] = fileState{st.Size, st.Mtim.Nano()}
-		x.Identities[name] = fileIdentity{st.Mode, st.Ino}
-		x.ChangedNS[name] = st.Ctim.Nano()
-		newestChangeNS = max(newestChangeNS, st.Ctim.Nano())
-		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-			return nil
-		}
-		d, err := os.Open(filepath.Join(dir, name))
-		if err != nil {
-			return err
-		}
-		defer d.Close()
-		children, err := d.Readdirnames(-1)
-		if err != nil {
-			return err
-		}
-		for _, child := range children {
-			if err := add(int(d.Fd()), child, path.Join(name, child)); err != nil {
-				return err
-			}
-		}
-		return nil
+	l, err := dirtree.Walk(context.Background(), dirtree.Local(dir), ".", "", dirtree.WalkOptions{})
+	if err != nil {
+		return x, 0, err
 	}
-	err = add(unix.AT_FDCWD, dir+"/.", ".")
-	return x, newestChangeNS, err
+	for _, e := range l.Entries {
+		x.Files[e.Path] = fileState{e.Stat.Size, e.Stat.ModifiedNS}
+		x.Identities[e.Path] = fileIdentity{e.Stat.Mode, e.Stat.Inode}
+		x.ChangedNS[e.Path] = e.Stat.ChangedNS
+		newestChangeNS = max(newestChangeNS, e.Stat.ChangedNS)
+	}
+	return x, newestChangeNS, nil
 }
 
 // isUnchanged reports whether a path is still as it was installed.
@@ -97,9 +76,14 @@ func (x *index) isUnchanged(name string, state fileState, identity fileIdentity)
 	return wasInstalled && installed == state && (!known || original == identity)
 }
 
+func (x *index) isUnchangedEntry(e *dirtree.ListedEntry) bool {
+	state := fileState{e.Stat.Size, e.Stat.ModifiedNS}
+	return x.isUnchanged(e.Path, state, fileIdentity{e.Stat.Mode, e.Stat.Inode})
+}
+
 // isNoResult reports whether a path is a cache, or is stored in another way.
 func (x *index) isNoResult(name string) bool {
-	if path.Base(name) == "__pycache__" || name == taskconventions.WrittenFilesLayout || name == taskconventions.WrittenPackagesDir {
+	if path.Base(name) == "__pycache__" || name == taskconventions.WrittenPackagesDir {
 		return true
 	}
 	if _, wasInstalled := x.Files[name]; wasInstalled {
@@ -142,7 +126,7 @@ func writeGob(name string, value any) error {
 }
 
 // MarkInteractive records that the working directory of a shell or notebook is complete. Hidden
-// files, links and deletions then count as changes too.
+// files and deletions then count as changes too.
 func MarkInteractive(taskDir string) error {
 	return updateIndex(taskDir, func(x *index) { x.Interactive = true })
 }

@@ -1,18 +1,18 @@
 package codecopy
 
 import (
+	"crypto/sha256"
 	"errors"
 	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file moves the unchanged code files of a finished task into a directory of recycled code,
@@ -24,74 +24,57 @@ const (
 	// Entries of a directory of recycled code.
 	recycledRootName    = "root" // the files; exists once it is complete
 	recycledPartialName = "partial"
-	recycledStagedName  = "staged"  // the stagedCode
-	recycledOfferedName = "offered" // the chunk.Parts in the root
+	recycledStagedName  = "staged"  // the stagedFiles of the task
+	recycledOfferedName = "offered" // the stagedFiles in the root
 
 	maxClockTick = 20 * time.Millisecond // upper bound on the resolution of file times
 )
 
 var errNotRecyclable = errors.New("the file has changed or is in use")
 
-// stagedCode describes the files that came from a snapshot.
-type stagedCode struct {
-	Parts      chunk.Parts
-	ModifiedNS int64 // of every file; a file with another time was not staged, or has changed
+// stagedFile identifies the data of a file that came from a snapshot.
+type stagedFile struct {
+	Sum          [sha256.Size]byte // of the file in the manifest
+	Offset, Size int64
+	ModifiedNS   int64 // a file with another time was not staged, or has changed
 }
+
+// stagedFiles is indexed by path.
+type stagedFiles map[string]stagedFile
 
 // RecycledCodeLink returns a path that exists for as long as the task in taskDir may write to its
 // directory of recycled code.
 func RecycledCodeLink(taskDir string) string { return filepath.Join(taskDir, recycledLinkName) }
 
-// OfferRecycledCode returns the files in a directory of recycled code, which can be empty.
-func OfferRecycledCode(recycled string) *chunk.Recycling {
-	r := &chunk.Recycling{Dir: filepath.Join(recycled, recycledRootName)}
-	if readGob(filepath.Join(recycled, recycledOfferedName), &r.Offered) != nil {
-		r.Offered = nil
+// TakeRecycledCode moves the files in a directory of recycled code to the new directory dest, and records that dest
+// will have the files of tree. The result implements dirtree.ExtractOptions.IsCurrent for dest.
+func TakeRecycledCode(recycled, dest string, tree *dirtree.Tree) (isCurrent func(*dirtree.Entry) bool, err error) {
+	var offered stagedFiles
+	if readGob(filepath.Join(recycled, recycledOfferedName), &offered) != nil || os.Rename(filepath.Join(recycled, recycledRootName), dest) != nil {
+		offered = nil
 	}
-	return r
-}
-
-// ClearRecycledCode deletes the files that remain in a directory of recycled code after
-// OfferRecycledCode.
-func ClearRecycledCode(recycled string) error {
-	for _, name := range []string{recycledOfferedName, recycledStagedName, recycledRootName} {
+	for _, name := range []string{recycledOfferedName, recycledRootName} {
 		if err := os.RemoveAll(filepath.Join(recycled, name)); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
-}
-
-// RecordStaged records in the cleared directory recycled that the directory staged consists of
-// parts. It gives all files a recent modification time, so that build tools treat recycled files
-// like new copies.
-func RecordStaged(recycled, staged string, parts chunk.Parts) error {
-	dir, err := os.Open(staged)
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	code := stagedCode{Parts: parts, ModifiedNS: time.Now().Add(-maxClockTick).UnixNano()}
-	modified := unix.NsecToTimespec(code.ModifiedNS)
-	times := []unix.Timespec{modified, modified}
-	for _, entries := range parts {
-		for _, e := range entries {
-			if !e.IsRegular() {
-				continue
-			}
-			if err := unix.UtimesNanoAt(int(dir.Fd()), pathInHome(e), times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-				return &fs.PathError{Op: "set the times of", Path: e.Path, Err: err}
-			}
+	staged := stagedFiles{}
+	sums := map[int32][sha256.Size]byte{}
+	for _, e := range tree.Entries {
+		if e.Size == 0 || e.Modified == 0 || e.Link != "" {
+			continue
 		}
+		if _, isKnown := sums[e.File]; !isKnown {
+			sums[e.File] = e.Content.Manifest().FileSum(int(e.File))
+		}
+		staged[e.Path] = stagedFile{sums[e.File], e.Offset, e.Size, e.Modified}
 	}
-	return writeGob(filepath.Join(recycled, recycledStagedName), code)
-}
-
-func pathInHome(e chunk.PartEntry) string {
-	if _, name, isNested := strings.Cut(e.Path, "/"); isNested {
-		return name
+	isCurrent = func(e *dirtree.Entry) bool {
+		old, isOffered := offered[e.Path]
+		old.ModifiedNS = e.Modified
+		return isOffered && old == staged[e.Path]
 	}
-	return e.Path
+	return isCurrent, writeGob(filepath.Join(recycled, recycledStagedName), staged)
 }
 
 func changeTimeOf(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctim.Nano() }
@@ -113,13 +96,13 @@ func awaitLaterChangeTime(recycled string, newest int64) bool {
 
 // recycler moves files from a working directory into a directory of recycled code.
 type recycler struct {
-	index *index
-	code  stagedCode
-	home  *os.Root
-	dest  string
+	index  *index
+	staged stagedFiles
+	home   *os.Root
+	dest   string
 }
 
-// recycle moves the unchanged parts of a finished task's code into the task's directory of recycled
+// recycle moves the unchanged files of a finished task's code into the task's directory of recycled
 // code. After an error, that directory stays incomplete and is never used.
 func recycle(taskDir string, home *os.Root, x *index) error {
 	recycled, err := os.Readlink(RecycledCodeLink(taskDir))
@@ -128,50 +111,35 @@ func recycle(taskDir string, home *os.Root, x *index) error {
 	}
 	defer os.Remove(RecycledCodeLink(taskDir))
 	r := recycler{index: x, home: home, dest: filepath.Join(recycled, recycledPartialName)}
-	if err := readGob(filepath.Join(recycled, recycledStagedName), &r.code); err != nil {
+	if err := readGob(filepath.Join(recycled, recycledStagedName), &r.staged); err != nil {
 		return err
 	}
 	if err := os.Mkdir(r.dest, 0o700); err != nil {
 		return err
 	}
-	for key, entries := range r.code.Parts {
-		if r.movePart(entries) == nil {
-			continue
-		}
-		delete(r.code.Parts, key)
-		if err := chunk.RemovePart(r.dest, entries); err != nil {
+	byDir := map[string][]string{}
+	for name := range r.staged {
+		byDir[path.Dir(name)] = append(byDir[path.Dir(name)], name)
+	}
+	offered := stagedFiles{}
+	for dir, names := range byDir {
+		if err := r.moveSiblings(dir, names, offered); err != nil && !errors.Is(err, errNotRecyclable) {
 			return err
 		}
 	}
-	if len(r.code.Parts) == 0 {
+	if len(offered) == 0 {
 		return errNotRecyclable
 	}
-	if err := writeGob(filepath.Join(recycled, recycledOfferedName), r.code.Parts); err != nil {
+	if err := writeGob(filepath.Join(recycled, recycledOfferedName), offered); err != nil {
 		return err
 	}
 	return os.Rename(r.dest, filepath.Join(recycled, recycledRootName))
 }
 
-func (r *recycler) movePart(entries []chunk.PartEntry) error {
-	byDir := map[string][]chunk.PartEntry{}
-	for _, e := range entries {
-		if e.IsRegular() {
-			dir := path.Dir(e.Path)
-			byDir[dir] = append(byDir[dir], e)
-		}
-	}
-	for dir, files := range byDir {
-		if err := r.moveSiblings(filepath.Join(r.dest, dir), files); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// moveSiblings moves files of one directory into dest. The directory itself is not recycled, because a
-// leftover process could have it open.
-func (r *recycler) moveSiblings(dest string, files []chunk.PartEntry) error {
-	dir := path.Dir(pathInHome(files[0]))
+// moveSiblings moves the unchanged files of one directory, and adds them to offered. The directory itself is not recycled,
+// because a leftover process could have it open.
+func (r *recycler) moveSiblings(dir string, names []string, offered stagedFiles) error {
+	dest := filepath.Join(r.dest, dir)
 	// If the task has moved a directory and left a link, the files are results under their new paths.
 	for at := dir; at != "."; at = path.Dir(at) {
 		if info, err := r.home.Lstat(at); err != nil || !info.IsDir() {
@@ -191,8 +159,10 @@ func (r *recycler) moveSiblings(dest string, files []chunk.PartEntry) error {
 		return err
 	}
 	defer to.Close()
-	for _, e := range files {
-		if err := r.moveFile(int(from.Fd()), int(to.Fd()), pathInHome(e)); err != nil {
+	for _, name := range names {
+		if r.moveFile(int(from.Fd()), int(to.Fd()), name) == nil {
+			offered[name] = r.staged[name]
+		} else if err := os.RemoveAll(filepath.Join(r.dest, name)); err != nil { // the file was in use during its move
 			return err
 		}
 	}
@@ -236,5 +206,5 @@ func (r *recycler) moveFile(fromDir, toDir int, name string) error {
 
 func (r *recycler) isAsStaged(name string, st *unix.Stat_t) bool {
 	state := fileState{st.Size, st.Mtim.Nano()}
-	return st.Nlink == 1 && state.ModifiedNS == r.code.ModifiedNS && r.index.isUnchanged(name, state, fileIdentity{st.Mode, st.Ino})
+	return st.Nlink == 1 && state == fileState{r.staged[name].Size, r.staged[name].ModifiedNS} && r.index.isUnchanged(name, state, fileIdentity{st.Mode, st.Ino})
 }

@@ -2,20 +2,18 @@ package content
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
 	"llmos/proto/arrayoutput"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/arraymerge"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file stages an input that is the output of a whole array. The node fetches each index's version from
@@ -36,7 +34,7 @@ type arrayInput struct {
 	input  *pb.AssignedInput
 	output *pb.ArrayOutput
 	parts  []*pb.ArrayOutputPart // those from which the task can get files
-	merger arraymerge.Merger
+	trees  []dirtree.ArrayPart   // in the order of parts
 }
 
 func isArrayInput(in *pb.AssignedInput) bool {
@@ -68,56 +66,46 @@ func (mgr *Manager) stageArrayInput(ctx context.Context, a *pb.Assignment, in *p
 			in.GetName(), in.GetPath())
 	}
 	x := &arrayInput{mgr: mgr, input: in, output: output}
-	x.merger.ByIndex = in.Layout == pb.InputLayout_INPUT_LAYOUT_BY_INDEX
-	files, err := x.selectFiles(ctx)
+	merged, err := x.selectFiles(ctx)
 	if err != nil {
 		return err
 	}
-	if err := x.checkConflicts(); err != nil {
+	if err := os.MkdirAll(filepath.Join(s.dir, filepath.FromSlash(in.GetPath())), 0o755); err != nil {
 		return err
 	}
-	if err := x.stage(ctx, files, s); err != nil {
-		return err
-	}
-	return x.checkConflicts() // only the staged files show the conflicts of packed content
+	s.partMu = &sync.Mutex{}
+	return x.forEachPart(ctx, func(ctx context.Context, i int, in *pb.AssignedInput) error {
+		if len(x.trees[i].Added) == 0 {
+			return nil
+		}
+		own := s
+		own.part = merged.Part(x.trees[i].Added)
+		return mgr.stageInputWithRetry(ctx, in, own)
+	})
 }
 
-// dividesCommonDir reports whether the tasks divide a directory to which several indices contribute.
-func (x *arrayInput) dividesCommonDir() bool {
-	return x.input.GetParts() > 1 && !x.merger.ByIndex && len(x.output.Parts) > 1
-}
-
-// checkPathsAreListed returns an error if packs hide the paths that the tasks must divide.
-func (x *arrayInput) checkPathsAreListed() error {
-	at := slices.IndexFunc(x.merger.Parts, func(p arraymerge.Part) bool { return p.Manifest.IsPacked() })
-	if at < 0 || !x.dividesCommonDir() {
-		return nil
-	}
-	return fmt.Errorf("cannot give each path of input %s to one task, "+
-		"because the output of index %d has symbolic links or very many files; "+
-		byIndexHint, x.output.Artifact, x.merger.Parts[at].Index)
-}
+func (x *arrayInput) isByIndex() bool { return x.input.Layout == pb.InputLayout_INPUT_LAYOUT_BY_INDEX }
 
 // checkPathsAreDistinct returns an error if a division by file counts could give one path to several tasks.
 func (x *arrayInput) checkPathsAreDistinct(ctx context.Context) error {
 	all := &arrayInput{mgr: x.mgr, input: x.input, output: x.output, parts: x.output.Parts}
-	if err := all.fetchManifests(ctx); err != nil {
+	if err := all.readTrees(ctx); err != nil {
 		return err
 	}
-	if name := all.merger.FindRepeatedPath(); name != "" {
-		return fmt.Errorf("cannot give each path of input %s to one task, because several indices wrote %q, "+
-			"and the number of indices times the number of tasks exceeds %d; "+byIndexHint, x.output.Artifact, name, maxManifestsPerGang)
+	merged := dirtree.NewMerger("")
+	for _, part := range all.trees {
+		for _, e := range part.Tree.Entries {
+			if !part.Tree.IsDir() {
+				e.Path = part.Tree.Name
+			}
+			if old := merged.Find(e.Path); old != nil && (!old.Mode.IsDir() || !e.Mode.IsDir()) {
+				return fmt.Errorf("cannot give each path of input %s to one task, because several indices wrote %q, "+
+					"and the number of indices times the number of tasks exceeds %d; "+byIndexHint, x.output.Artifact, e.Path, maxManifestsPerGang)
+			}
+			merged.Put(e)
+		}
 	}
 	return nil
-}
-
-// checkConflicts returns an error if the task would lack a file of some index.
-func (x *arrayInput) checkConflicts() error {
-	conflicts := x.merger.Conflicts.Describe()
-	if conflicts == "" {
-		return nil
-	}
-	return fmt.Errorf("in input %s, several indices wrote %s; "+byIndexHint, x.output.Artifact, conflicts)
 }
 
 // forEachPart calls do for the input of each part, until a call fails.
@@ -127,7 +115,7 @@ func (x *arrayInput) forEachPart(ctx context.Context, do func(ctx context.Contex
 	for i, part := range x.parts {
 		in := &pb.AssignedInput{
 			Name:    fmt.Sprintf("%s (index %d)", x.output.Artifact, part.Index),
-			Path:    strconv.Itoa(i),
+			Path:    x.input.GetPath(),
 			Content: arrayoutput.Holding(x.output, part),
 		}
 		group.Go(func() error {
@@ -140,76 +128,69 @@ func (x *arrayInput) forEachPart(ctx context.Context, do func(ctx context.Contex
 	return group.Wait()
 }
 
-func (x *arrayInput) fetchManifests(ctx context.Context) error {
-	x.merger.Parts = make([]arraymerge.Part, len(x.parts))
-	err := x.forEachPart(ctx, func(ctx context.Context, i int, in *pb.AssignedInput) error {
-		return x.mgr.retryInput(ctx, in, func(d checkpoint.Digest) error {
-			source, release := x.mgr.sources.acquire(in.Content, d)
-			defer release()
-			m, err := source.Manifest(ctx)
-			x.merger.Parts[i] = arraymerge.Part{Index: x.parts[i].Index, Version: x.parts[i].Version, Manifest: m}
-			return asFetchError(err)
+func (x *arrayInput) readTrees(ctx context.Context) error {
+	x.trees = make([]dirtree.ArrayPart, len(x.parts))
+	// The trees read further data after forEachPart has ended its context.
+	return x.forEachPart(ctx, func(partCtx context.Context, i int, in *pb.AssignedInput) error {
+		return x.mgr.retryInput(partCtx, in, func(d checkpoint.Digest) error {
+			c, err := x.mgr.openInput(partCtx, in, d)
+			if err != nil {
+				return err
+			}
+			tree, err := dirtree.Read(c)
+			if err != nil {
+				return err
+			}
+			if c.ctx = ctx; x.input.GetParts() > 1 {
+				tree.FollowFileLinks()
+			}
+			x.trees[i] = dirtree.ArrayPart{Index: x.parts[i].Index, Version: x.parts[i].Version, Tree: tree}
+			return nil
 		})
 	})
-	if err != nil {
-		return err
-	}
-	return x.checkPathsAreListed()
 }
 
-// selectFiles sets x.parts, and returns the task's files.
-func (x *arrayInput) selectFiles(ctx context.Context) ([]arraymerge.File, error) {
+// merge returns an error if the task would lack a file of some index.
+func (x *arrayInput) merge() (*dirtree.Merger, error) {
+	merged, conflicts, err := dirtree.MergeArray("", x.trees, x.isByIndex())
+	if conflicts != "" {
+		err = fmt.Errorf("in input %s, several indices wrote %s; "+byIndexHint, x.output.Artifact, conflicts)
+	}
+	return merged, err
+}
+
+// selectFiles sets x.parts, and x.trees with the entries that the task gets from each part.
+func (x *arrayInput) selectFiles(ctx context.Context) (*dirtree.Merger, error) {
 	shards := int(x.input.GetParts())
 	if shards > 1 && shards*len(x.output.Parts) > maxManifestsPerGang {
 		return x.selectFilesByCounts(ctx)
 	}
 	x.parts = x.output.Parts
-	if err := x.fetchManifests(ctx); err != nil {
+	if err := x.readTrees(ctx); err != nil {
 		return nil, err
 	}
-	files := x.merger.Plan()
-	if shards <= 1 {
-		return files, nil
+	merged, err := x.merge()
+	if err != nil || shards <= 1 {
+		return merged, err
 	}
-	sizes := make([]inputFile, len(files))
-	for i, f := range files {
-		sizes[i] = inputFile{Path: f.Path, Size: x.merger.Parts[f.Part].Manifest.Entries[f.Entry].Size}
+	var entries []dirtree.Entry
+	for _, part := range x.trees {
+		entries = append(entries, part.Added...)
 	}
-	index, err := x.readSafetensorsIndex(ctx, files, sizes)
+	isOwn, err := selectShardFiles(entries, x.input)
 	if err != nil {
 		return nil, err
 	}
-	var own []arraymerge.File
-	for i, shard := range assignFilesToShards(sizes, index, shards) {
-		if shard < 0 || shard == int(x.input.GetPart()) {
-			own = append(own, files[i])
-		}
+	for i := range x.trees {
+		x.trees[i].Added = slices.DeleteFunc(x.trees[i].Added, func(e dirtree.Entry) bool { return !isOwn(&e) })
 	}
-	return own, nil
-}
-
-// readSafetensorsIndex returns the content of the only safetensors index among files, or nil.
-func (x *arrayInput) readSafetensorsIndex(ctx context.Context, files []arraymerge.File, sizes []inputFile) (index []byte, err error) {
-	at := findSafetensorsIndex(sizes)
-	if at < 0 || sizes[at].Size > maxSafetensorsIndexBytes {
-		return nil, nil
-	}
-	f := files[at]
-	in := &pb.AssignedInput{Name: x.input.Name, Path: x.input.Path, Content: arrayoutput.Holding(x.output, x.parts[f.Part])}
-	err = x.mgr.retryInput(ctx, in, func(d checkpoint.Digest) error {
-		source, release := x.mgr.sources.acquire(in.Content, d)
-		defer release()
-		file := &SourceFile{source: source, path: x.merger.Parts[f.Part].Manifest.Entries[f.Entry].Path, size: sizes[at].Size}
-		index, err = file.ReadAll(ctx)
-		return asFetchError(err)
-	})
-	return index, err
+	return merged, nil
 }
 
 // selectFilesByCounts implements selectFiles with only the manifests of the task's own shard. The first task
 // verifies the division for all tasks.
-func (x *arrayInput) selectFilesByCounts(ctx context.Context) ([]arraymerge.File, error) {
-	if x.input.GetPart() == 0 && x.dividesCommonDir() {
+func (x *arrayInput) selectFilesByCounts(ctx context.Context) (*dirtree.Merger, error) {
+	if x.input.GetPart() == 0 && !x.isByIndex() && len(x.output.Parts) > 1 {
 		if err := x.checkPathsAreDistinct(ctx); err != nil {
 			return nil, err
 		}
@@ -218,49 +199,19 @@ func (x *arrayInput) selectFilesByCounts(ctx context.Context) ([]arraymerge.File
 	for _, r := range ranges {
 		x.parts = append(x.parts, r.part)
 	}
-	if err := x.fetchManifests(ctx); err != nil {
+	if err := x.readTrees(ctx); err != nil {
 		return nil, err
 	}
-	x.merger.Includes = func(part, file, files int) bool { return ranges[part].contains(file, files) }
-	return x.merger.Plan(), nil
-}
-
-// stage stages the files of each part in a directory of its own, and then moves them to the input's path.
-func (x *arrayInput) stage(ctx context.Context, files []arraymerge.File, s inputStaging) (err error) {
-	final := filepath.Join(s.dir, filepath.FromSlash(x.input.GetPath()))
-	if s.dir, err = os.MkdirTemp(s.dir, ".parts-"); err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(s.dir)) }()
-	selected := x.merger.Select(files)
-	err = x.forEachPart(ctx, func(ctx context.Context, i int, in *pb.AssignedInput) error {
-		if selected[i] == nil {
-			return nil
+	for i, part := range x.trees {
+		positions := map[string]int{}
+		for _, e := range part.Tree.Entries {
+			if e.Mode.IsRegular() {
+				positions[e.Path] = len(positions)
+			}
 		}
-		own := s
-		own.files = selectedFiles(x.merger.Parts[i].Manifest, selected[i])
-		return x.mgr.stageInputWithRetry(ctx, in, own)
-	})
-	if err != nil {
-		return err
+		x.trees[i].Tree = part.Tree.Select(func(e *dirtree.Entry) bool {
+			return !e.Mode.IsRegular() || ranges[i].contains(positions[e.Path], len(positions))
+		})
 	}
-	if err := os.MkdirAll(final, 0o755); err != nil {
-		return err
-	}
-	return x.merger.Move(final, func(part int) string {
-		if selected[part] == nil {
-			return ""
-		}
-		return filepath.Join(s.dir, strconv.Itoa(part))
-	})
-}
-
-// selectedFiles returns nil if all files are selected.
-func selectedFiles(m *chunk.Manifest, entries map[int]bool) chunk.FileSet {
-	for i, e := range m.Entries {
-		if !e.Dir && !entries[i] {
-			return m.SelectFiles(func(file int) bool { return entries[file] })
-		}
-	}
-	return nil
+	return x.merge()
 }

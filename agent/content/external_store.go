@@ -219,10 +219,8 @@ func (mgr *Manager) downloadStored(ctx context.Context, v *pb.StoredVersion, d c
 	if mgr.Store.Has(d) {
 		_ = mgr.Store.Verify(ctx, d) // marks corrupt chunks as missing
 	}
-	return clienttransfer.RetryTransient(ctx, func() error {
-		_, err := clienttransfer.FetchToStore(ctx, d, mgr.Store.Store, store.PartReader(v, v.Parts[0]), nil)
-		return err
-	})
+	read := store.PartReader(v, v.Parts[0])
+	return clienttransfer.RetryTransient(ctx, func() error { return clienttransfer.FetchToStore(ctx, d, mgr.Store.Store, read) })
 }
 
 // fallBackToStore downloads and reports the managed copy of a holding, if other nodes have failed with

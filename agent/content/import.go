@@ -17,6 +17,7 @@ import (
 	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 const (
@@ -89,7 +90,7 @@ func (s *Service) addRemoteContent(stream grpc.ServerStream, req *pb.FetchConten
 	if err != nil {
 		return nil, err
 	}
-	m, err := dest.Commit(stream.Context(), name)
+	m, err := dirtree.SaveImport(stream.Context(), s.manager.Store.Store, dest, name)
 	if err != nil {
 		return nil, s.toAPIError(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"time"
 
 	"llmos/agent/content/taskdir"
@@ -12,6 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file decides how the tasks of a node share an input. A task that runs as another user than the
@@ -36,17 +38,22 @@ type inputStaging struct {
 	isProtected bool          // a mount keeps the task from writing to the files
 	scope       string        // the tasks that share a copy, if a copy is needed; empty for a private copy
 	recycled    string        // the directory with recycled code files, or ""
-	files       chunk.FileSet // the files of a part of an array's output; nil for all
+	part        *dirtree.Tree // the entries that a part of an array's output adds to the existing directory
+	partMu      *sync.Mutex   // the parts share directories
 }
 
 // ownerScope returns the scope of the copies that the jobs of one owner in one queue share.
 func ownerScope(a *pb.Assignment) string { return "owner " + a.GetQueue() + " " + a.GetOwner() }
 
+// isDataInput reports whether only the task uses the files of an input.
+func isDataInput(in *pb.AssignedInput) bool {
+	return in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput
+}
+
 // chooseInputAccess completes the staging of input i of a task, and adds any overlay to spec.
 func (mgr *Manager) chooseInputAccess(a *pb.Assignment, i int, s *inputStaging, spec *exec.Spec) error {
 	in := a.Inputs[i]
-	isData := in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED && in.GetPath() != taskconventions.WorkspaceInput && !taskdir.IsWrittenFilesInput(in)
-	if !isData || s.uid > 0 || inputBytes(a, in) < minSharedInputBytes {
+	if !isDataInput(in) || s.uid > 0 || inputBytes(a, in) < minSharedInputBytes {
 		return nil
 	}
 	switch {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -19,7 +18,9 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/backoff"
 	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/swarm"
 )
 
@@ -54,7 +55,7 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 	warnings := make([]string, len(a.Inputs))
 	var all sync.WaitGroup
 	for i, in := range a.Inputs {
-		if mgr.sharesEnvironment(in) {
+		if mgr.sharesEnvironment(in) || taskdir.IsWrittenFilesInput(in) {
 			continue
 		}
 		staging := inputStaging{dir: dir, uid: uid, gid: gid, recycled: mgr.claimRecycledCode(a, in, uid, gid)}
@@ -127,6 +128,9 @@ func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read f
 		if final, isFinal := errors.AsType[finalError](err); isFinal {
 			return final.error
 		}
+		if errors.Is(err, dirtree.ErrInvalid) {
+			return fmt.Errorf("cannot stage input %s: %w", in.GetName(), err)
+		}
 		if damaged = damaged || errors.Is(err, errTryAnotherReplica); damaged && isPermanentFetchError(err) {
 			return fmt.Errorf("input %s is corrupt on this node, and no other node has an intact copy; push the same files again with llmos data push: %w", in.GetName(), err)
 		}
@@ -141,13 +145,14 @@ func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read f
 }
 
 func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, s inputStaging) error {
-	o := chunk.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now(), Series: s.series}
-	var err error
-	if o.Files = s.files; o.Files == nil {
-		o.Files, err = mgr.selectShard(ctx, in, d)
-	}
+	o := dirtree.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now(), Series: s.series, Tree: s.part}
+	o.OmitOuterLinks = !isDataInput(in) || isWheelsInput(in)
+	err := mgr.selectShard(ctx, in, d, &o)
 	if err != nil {
 		return err
+	}
+	if o.Tree != nil {
+		o.Files = o.Tree.Files()
 	}
 	if s.isUpdate {
 		err = mgr.fetchUpdate(ctx, in.GetContent(), d)
@@ -157,36 +162,46 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	if err != nil {
 		return err
 	}
-	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || taskdir.IsWrittenFilesInput(in) || mgr.sharesEnvironment(in) {
+	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
 		o.Access = chunk.ReadWrite
 	} else if s.isProtected {
 		o.Access = chunk.Protected
 	}
 	if s.scope != "" {
-		if m, err := mgr.Store.Manifest(d); err == nil { // otherwise StageFiles returns the error
+		if m, err := mgr.Store.Manifest(d); err == nil { // otherwise StageAt returns the error
 			o.Share = ShareReadOnlyFiles(m, s.scope, s.uid, s.gid)
 		}
 	}
-	// Stage under a temporary name, because the parent directories of the final path may not exist
-	// yet.
-	dir := s.dir
-	tmp := filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
-	path, err := mgr.stageWithRecycledCode(ctx, d, tmp, o, s.recycled)
+	if s.partMu != nil {
+		s.partMu.Lock()
+		defer s.partMu.Unlock()
+	}
+	err = dirtree.StageAt(ctx, mgr.Store.Store, d, o, func(t *dirtree.Tree, x *dirtree.ExtractOptions) (string, error) {
+		return s.prepare(in, t, x)
+	})
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())
 		return errors.Join(err, errTryAnotherReplica)
 	}
-	if err != nil {
-		return err
+	return err
+}
+
+// prepare implements dirtree.PrepareFunc. A single file is placed inside the input's directory under its own name.
+func (s inputStaging) prepare(in *pb.AssignedInput, t *dirtree.Tree, x *dirtree.ExtractOptions) (dest string, err error) {
+	dest = filepath.Join(s.dir, filepath.FromSlash(in.GetPath()))
+	if x.Update = s.part != nil; x.Update {
+		return dest, nil
 	}
-	final := filepath.Join(dir, filepath.FromSlash(in.GetPath()))
-	if err := os.MkdirAll(filepath.Dir(final), 0o755); err != nil {
-		return err
+	if err := removeall.Writable(dest); err != nil { // an earlier try can have left files
+		return "", err
 	}
-	if info, err := os.Lstat(path); err == nil && !info.IsDir() {
-		path = tmp // a single file is placed inside the input's directory under its own name
+	if !t.IsDir() {
+		dest = filepath.Join(dest, t.Name)
 	}
-	return errors.Join(os.Rename(path, final), os.RemoveAll(tmp))
+	if err := os.MkdirAll(filepath.Dir(dest), 0o755); err != nil || s.recycled == "" {
+		return dest, err
+	}
+	return dest, takeRecycledCode(s.recycled, dest, t, x)
 }
 
 // fetchIfMissing fetches the files for which a task is waiting, unless they are on disk. The servers record
@@ -209,12 +224,43 @@ func (mgr *Manager) fetchFromPeersIfMissing(ctx context.Context, holding *pb.Hol
 // replica.
 var errTryAnotherReplica = errors.New("trying another replica")
 
-// selectShard returns the files of the task's shard of an input. It fetches only the manifest and the
-// safetensors index.
-func (mgr *Manager) selectShard(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest) (chunk.FileSet, error) {
+// selectShard limits o to the task's shard of an input. It fetches only the list of files and the safetensors index.
+func (mgr *Manager) selectShard(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, o *dirtree.StageOptions) error {
 	if in.GetParts() <= 1 {
-		return nil, nil
+		return nil
 	}
+	c, err := mgr.openInput(ctx, in, d)
+	if err != nil {
+		return err
+	}
+	tree, err := dirtree.ReadIndexOrManifest(c)
+	if err != nil {
+		return err
+	}
+	tree.FollowFileLinks()
+	isOwn, err := selectShardFiles(tree.Entries, in)
+	if err != nil {
+		return err
+	}
+	if !tree.IsDir() && !isOwn(&tree.Entries[0]) {
+		tree = dirtree.EmptyDir(tree.Name)
+	}
+	if o.Tree = tree.Select(isOwn); dirtree.HasTarPacks(c.Manifest()) { // the tasks divide the packs
+		o.Files = o.Tree.Files()
+		o.Tree = nil
+	}
+	return nil
+}
+
+// remoteInput is a dirtree.Content that reads single chunks of an input from the nodes that store it.
+type remoteInput struct {
+	mgr      *Manager
+	ctx      context.Context
+	input    *pb.AssignedInput
+	manifest *chunk.Manifest
+}
+
+func (mgr *Manager) openInput(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest) (*remoteInput, error) {
 	if holding := in.GetContent(); holding.GetStored() != nil && len(holding.Sources) == 0 { // a store serves only whole versions
 		if err := mgr.fetchIfMissing(ctx, holding, d, nil); err != nil {
 			return nil, err
@@ -223,33 +269,27 @@ func (mgr *Manager) selectShard(ctx context.Context, in *pb.AssignedInput, d che
 	source, release := mgr.sources.acquire(in.GetContent(), d)
 	defer release()
 	m, err := source.Manifest(ctx)
-	if err != nil {
-		return nil, asFetchError(err)
-	}
-	var files []inputFile
-	var numbers []int // manifest index of each element of files
-	for i, e := range m.Entries {
-		if !e.Dir {
-			files, numbers = append(files, inputFile{Path: e.Path, Size: e.Size}), append(numbers, i)
-		}
-	}
-	var index []byte
-	if at := findSafetensorsIndex(files); at >= 0 && files[at].Size <= maxSafetensorsIndexBytes {
-		if !m.HasChunkHashes() { // a chunk of the oldest format cannot be verified by itself
-			if err := mgr.fetchIfMissing(ctx, in.GetContent(), d, nil); err != nil {
-				return nil, err
+	return &remoteInput{mgr, ctx, in, m}, asFetchError(err)
+}
+
+func (c *remoteInput) Manifest() *chunk.Manifest { return c.manifest }
+
+func (c *remoteInput) ReadChunk(i int, _ []byte) (data []byte, err error) {
+	err = c.mgr.retryInput(c.ctx, c.input, func(d checkpoint.Digest) error {
+		if !c.manifest.HasChunkHashes() { // a chunk of the oldest format cannot be verified by itself
+			if err := c.mgr.fetchIfMissing(c.ctx, c.input.GetContent(), d, nil); err != nil {
+				return err
 			}
 		}
-		file := &SourceFile{source: source, path: files[at].Path, size: files[at].Size}
-		if index, err = file.ReadAll(ctx); err != nil {
-			return nil, asFetchError(err)
-		}
+		source, release := c.mgr.sources.acquire(c.input.GetContent(), d)
+		defer release()
+		data, err = source.readChunk(c.ctx, c.manifest, i)
+		return asFetchError(err)
+	})
+	if err != nil {
+		return nil, finalError{err}
 	}
-	part := map[int]int{}
-	for i, p := range assignFilesToShards(files, index, int(in.GetParts())) {
-		part[numbers[i]] = p
-	}
-	return m.SelectFiles(func(file int) bool { return part[file] < 0 || part[file] == int(in.GetPart()) }), nil
+	return data, nil
 }
 
 // asFetchError converts an error of a chunkSource, so that a lost input is not taken for a lost checkpoint.

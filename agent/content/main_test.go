@@ -5,12 +5,14 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"llmos/agent/taskenv"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 var discardLogger = slog.New(slog.DiscardHandler)
@@ -59,7 +61,7 @@ func (r *managerHarness) fetchFromPeers(ctx context.Context, through string, p F
 }
 
 func (mgr *Manager) copyTo(ctx context.Context, to *Manager, through string, d chunk.Digest) error {
-	if _, err := mgr.Store.Stage(ctx, d, through, -1, -1, chunk.ReadOnly); err != nil {
+	if _, err := dirtree.Stage(ctx, mgr.Store.Store, d, through, stageOptions); err != nil {
 		return err
 	}
 	root, err := os.OpenRoot(through)
@@ -71,7 +73,7 @@ func (mgr *Manager) copyTo(ctx context.Context, to *Manager, through string, d c
 	if err != nil || len(entries) != 1 {
 		return errors.Join(err, errors.New("a test copies one file or folder"))
 	}
-	m, err := to.Store.Add(ctx, chunk.Source{Root: root, Path: entries[0].Name(), OwnerUID: -1})
+	m, err := dirtree.SavePath(ctx, to.Store.Store, filepath.Join(through, entries[0].Name()), dirtree.SaveOptions{})
 	if err == nil {
 		to.Store.Unpin(m.Digest())
 	}
@@ -84,3 +86,5 @@ func failOnError(t *testing.T, err error) {
 		t.Fatal(err)
 	}
 }
+
+var stageOptions = dirtree.StageOptions{UID: -1, GID: -1, Access: chunk.ReadOnly}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"syscall"
 
@@ -16,6 +15,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
+	"llmos/proto/util/removeall"
 	"llmos/transport"
 )
 
@@ -38,11 +38,11 @@ func (mgr *Manager) InstallProject(ctx context.Context, a *pb.Assignment, inputs
 		}
 		spec.HasCode = true
 		staged := filepath.Join(inputsDir, filepath.FromSlash(in.GetPath()))
-		if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), os.RemoveAll(staged)); err != nil {
+		if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), removeall.Writable(staged)); err != nil {
 			return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
 		}
 	}
-	if err := mgr.restoreWrittenFiles(ctx, a, inputsDir); err != nil {
+	if err := mgr.restoreWrittenFiles(ctx, a); err != nil {
 		return err
 	}
 	return mgr.prepareBuild(a, spec)

@@ -1,7 +1,6 @@
 package content
 
 import (
-	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"fmt"
@@ -9,10 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"llmos/agent/checkpoint"
 	"llmos/agent/codecopy"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file gives a task the unchanged code files of a finished task. The directories of recycled
@@ -31,7 +29,7 @@ func (mgr *Manager) claimRecycledCode(a *pb.Assignment, in *pb.AssignedInput, ui
 		return ""
 	}
 	taskDir := mgr.site.TaskDir(a.GetTask().GetId())
-	if !chunk.HasReliableChangeTimes(taskDir) {
+	if !dirtree.HasReliableChangeTimes(taskDir) {
 		return ""
 	}
 	artifact, _, _ := strings.Cut(in.GetName(), "@")
@@ -65,26 +63,18 @@ func (c *environmentCopies) claimRecycledDir(scope, link string) (string, error)
 	return recycled, addCopyUser(recycled, link)
 }
 
-// stageWithRecycledCode is like Store.StageFiles, and takes the unchanged files from the directory
-// recycled unless recycled is empty.
-func (mgr *Manager) stageWithRecycledCode(ctx context.Context, d checkpoint.Digest, dst string, o chunk.StageOptions, recycled string) (string, error) {
-	if recycled == "" {
-		return mgr.Store.StageFiles(ctx, d, dst, o)
+// takeRecycledCode moves the recycled files to dest, where a task gets the code of tree.
+func takeRecycledCode(recycled, dest string, tree *dirtree.Tree, o *dirtree.ExtractOptions) error {
+	m := tree.Entries[0].Content.Manifest()
+	if !tree.IsDir() || !m.HasChunkHashes() {
+		return nil
 	}
-	m, err := mgr.Store.Manifest(d)
-	if err != nil || !m.HasChunkHashes() || !m.Entries[0].Dir {
-		return mgr.Store.StageFiles(ctx, d, dst, o)
+	isCurrent, err := codecopy.TakeRecycledCode(recycled, dest, tree)
+	if err != nil {
+		return err
 	}
-	o.Recycling = codecopy.OfferRecycledCode(recycled)
-	staged, stageErr := mgr.Store.StageFiles(ctx, d, dst, o)
-	if err := codecopy.ClearRecycledCode(recycled); err != nil {
-		return "", err
-	}
-	if stageErr != nil {
-		return "", stageErr
-	}
-	if err := writeCopyRecord(recycled, copyRecord{Digest: d, Bytes: m.TotalSize()}); err != nil {
-		return "", err
-	}
-	return staged, codecopy.RecordStaged(recycled, staged, o.Recycling.Staged)
+	o.Update = true
+	o.Delete = true
+	o.IsCurrent = func(e *dirtree.Entry, _ *dirtree.Reader) bool { return isCurrent(e) }
+	return writeCopyRecord(recycled, copyRecord{Digest: m.Digest(), Bytes: m.TotalSize()})
 }

@@ -13,6 +13,7 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file stores, copies and reads the parts of a job's rounds. See package llmos/fsm/rounds.
@@ -29,7 +30,7 @@ func isRoundPart(holding *pb.Holding) bool {
 // nil if the run no longer needs the part.
 func (mgr *Manager) StoreRoundPart(ctx context.Context, data io.Reader, size int64,
 	record func(manifestSHA256 []byte) (*pb.ArtifactVersion, error)) error {
-	m, err := mgr.Store.AddGenerated(ctx, taskconventions.RoundPartName, size, func(dest string) error {
+	m, err := dirtree.SaveGenerated(ctx, mgr.Store.Store, taskconventions.RoundPartName, size, func(dest string) error {
 		return writeNewFile(dest, data, size)
 	})
 	if err != nil {

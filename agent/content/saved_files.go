@@ -6,9 +6,11 @@ import (
 	"os"
 	"path/filepath"
 
+	"llmos/agent/codecopy"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -36,7 +38,12 @@ func (mgr *Manager) addAsWorkdir(ctx context.Context, req *pb.StoreSavedFilesReq
 		return nil, err
 	}
 	from := cmp.Or(mgr.memory.FindStoreWith(d), mgr.Store).Store
-	saved, err := from.Manifest(d)
+	saved, err := from.Open(d)
+	if err != nil {
+		return nil, err
+	}
+	defer saved.Close()
+	files, err := readCheckpoint(saved, req.GetTree())
 	if err != nil {
 		return nil, err
 	}
@@ -45,20 +52,24 @@ func (mgr *Manager) addAsWorkdir(ctx context.Context, req *pb.StoreSavedFilesReq
 		name = filepath.Base(exec.DefaultCheckpointDir(""))
 	}
 	if !req.GetTree() {
-		name = filepath.Join(name, saved.Name())
+		name = filepath.Join(name, files.Name)
 	}
-	return mgr.Store.AddGenerated(ctx, "files", saved.TotalSize(), func(dest string) error {
-		staged, err := from.Stage(ctx, d, dest+".saved", -1, -1, chunk.ReadWrite)
-		if err != nil {
-			return err
-		}
+	return dirtree.SaveGenerated(ctx, mgr.Store.Store, codecopy.WrittenName, saved.Manifest().TotalSize(), func(dest string) error {
 		target := filepath.Join(dest, name)
 		if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil {
 			return err
 		}
-		if req.GetTree() {
-			staged = filepath.Join(staged, savetree.FilesDir)
-		}
-		return os.Rename(staged, target)
+		return files.Extract(ctx, target, dirtree.ExtractOptions{})
 	})
+}
+
+func readCheckpoint(c *chunk.Content, isTree bool) (*dirtree.Tree, error) {
+	if !isTree {
+		return dirtree.Read(c)
+	}
+	index, err := savetree.ReadIndex(c)
+	if err != nil {
+		return nil, err
+	}
+	return savetree.Merge([]*savetree.Index{index}, 0, index.Rank).Tree([]dirtree.Content{c}, "")
 }

@@ -15,6 +15,7 @@ import (
 	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 const (
@@ -96,7 +97,8 @@ func (s *Service) scheduleUnpin(d checkpoint.Digest) {
 }
 
 func manifestToStat(m *chunk.Manifest) *pb.ContentStat {
-	return &pb.ContentStat{Name: m.Name(), SizeBytes: m.TotalSize(), Files: ClampFileCount(m.NumFiles())}
+	files, bytes := dirtree.Measure(m)
+	return &pb.ContentStat{Name: m.Name(), SizeBytes: bytes, Files: ClampFileCount(files)}
 }
 
 // ReadContent streams content to a server, which forwards it to the user. For a request with

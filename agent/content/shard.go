@@ -2,10 +2,13 @@ package content
 
 import (
 	"encoding/json"
+	"io"
 	"path"
+	"slices"
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/dirtree"
 )
 
 // This file divides the files of an input among the tasks of a role. The result depends only on the
@@ -35,6 +38,26 @@ func findSafetensorsIndex(files []inputFile) int {
 		found = i
 	}
 	return found
+}
+
+// selectShardFiles divides the regular files among entries, and returns a test for the entries that a task gets.
+func selectShardFiles(entries []dirtree.Entry, in *pb.AssignedInput) (isOwn func(*dirtree.Entry) bool, err error) {
+	entries = slices.DeleteFunc(slices.Clone(entries), func(e dirtree.Entry) bool { return !e.Mode.IsRegular() })
+	files := make([]inputFile, len(entries))
+	for i, e := range entries {
+		files[i] = inputFile{Path: e.Path, Size: e.Size}
+	}
+	var index []byte
+	if at := findSafetensorsIndex(files); at >= 0 && files[at].Size <= maxSafetensorsIndexBytes {
+		if index, err = io.ReadAll(entries[at].Open()); err != nil {
+			return nil, err
+		}
+	}
+	isOther := map[string]bool{}
+	for i, shard := range assignFilesToShards(files, index, int(in.GetParts())) {
+		isOther[files[i].Path] = shard >= 0 && shard != int(in.GetPart())
+	}
+	return func(e *dirtree.Entry) bool { return !isOther[e.Path] }, nil
 }
 
 // assignFilesToShards returns the shard of each file, or -1 for a file that every shard gets. index
@@ -92,8 +115,7 @@ type partRange struct {
 	from, to int64
 }
 
-// contains reports whether the range has one of the files in the part's manifest. The manifest of packed
-// content has fewer files than the part.
+// contains reports whether the range has one of the part's regular files. The part's count also includes links.
 func (r partRange) contains(file, files int) bool {
 	at := int64(file) * int64(r.part.Files) / int64(files)
 	return r.from <= at && at < r.to

@@ -14,7 +14,7 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	sim "llmos/test/faults/simulation"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // faultKind is one kind of fault. inject returns a function that heals the fault, or nil.
@@ -269,7 +269,7 @@ func (w *simulation) pushArtifact(n *simNode) {
 	root := n.writeSourceDir(fmt.Sprint("artifact from ", w.Now()))
 	defer root.Close()
 	store := n.manager.Store
-	m, err := store.Add(n.ctx, chunk.Source{Root: root, Path: sourceName, OwnerUID: -1, Quiescent: true})
+	m, err := dirtree.SavePath(n.ctx, store.Store, filepath.Join(root.Name(), sourceName), dirtree.SaveOptions{})
 	w.FailOnError(err)
 	d, name := m.Digest(), pickRandom(w, "model", "dataset")
 	result := w.servers.Commit(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada",

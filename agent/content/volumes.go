@@ -31,10 +31,10 @@ func (mgr *Manager) ReadStored(ctx context.Context, name string, holding *pb.Hol
 			mgr.ReportCorrupt(d, err.Error())
 			return errors.Join(err, errTryAnotherReplica)
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, checkpoint.ErrNoSpace) {
 			return finalError{err}
 		}
-		return nil
+		return err
 	})
 }
 
@@ -66,7 +66,7 @@ func (mgr *Manager) ReportVolume(report *pb.VolumeReport, proof []byte) {
 
 // ReportVolumeFiles reports the stored files of a volume, and waits until the servers have recorded them.
 func (mgr *Manager) ReportVolumeFiles(ctx context.Context, report *pb.VolumeReport, proof []byte, m *chunk.Manifest) error {
-	ref := checkpoint.Ref{Key: volumeReportKey(report), Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles()}
+	ref := checkpoint.NewRef(volumeReportKey(report), m)
 	ref.SavedMS = mgr.now().UnixMilli()
 	ack := mgr.acks.expectAck(ref.Key) // first, because the answer to an earlier report would release the new Ref
 	if err := mgr.Store.PutRef(ref); err != nil {

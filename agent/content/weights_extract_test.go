@@ -8,6 +8,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -45,9 +46,9 @@ func treeManifestOf(t *testing.T, names []string) *chunk.Manifest {
 		failOnError(t, os.MkdirAll(path.Dir(file), 0o755))
 		failOnError(t, os.WriteFile(file, []byte(name), 0o644))
 	}
-	list, err := chunk.ListTree(t.Context(), dir, chunk.TreeName, nil)
+	list, err := dirtree.Local(dir).Walk(t.Context(), chunk.TreeName, nil)
 	failOnError(t, err)
-	files, err := chunk.HashListing(t.Context(), list, func(int64) {})
+	files, err := list.Hash(t.Context(), nil)
 	failOnError(t, err)
 	return files.Manifest()
 }

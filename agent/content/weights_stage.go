@@ -3,7 +3,6 @@ package content
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -13,13 +12,13 @@ import (
 	"strconv"
 	"strings"
 
-	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/weights"
 	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file stages the weights of a service's replica.
@@ -125,33 +124,18 @@ func (mgr *Manager) addMissingModelFiles(ctx context.Context, initial *pb.Assign
 	if initial == nil {
 		return nil
 	}
-	d, err := checkpoint.ParseDigest(initial.GetContent().GetCheckpoint().GetManifestSha256())
-	if err != nil {
-		return err
-	}
 	isMissing := func(file string) bool {
 		name := path.Base(file)
 		_, err := os.Lstat(filepath.Join(dir, name))
-		return err != nil && strings.Count(file, "/") == 1 && slices.Contains(modelFileSuffixes, path.Ext(name)) && !strings.HasSuffix(name, ".index.json")
+		return err != nil && file == name && slices.Contains(modelFileSuffixes, path.Ext(name)) && !strings.HasSuffix(name, ".index.json")
 	}
-	defer mgr.pinDigest(d)()
-	if err := mgr.fetchIfMissing(ctx, initial.Content, d, nil); err != nil {
-		return err
-	}
-	m, err := mgr.Store.Manifest(d)
-	if err != nil || !m.Entries[0].Dir {
-		return err
-	}
-	files := m.SelectFiles(func(file int) bool { return isMissing(m.Entries[file].Path) })
-	extra, err := mgr.Store.StageFiles(ctx, d, dir+".initial", chunk.StageOptions{UID: uid, GID: gid, Access: chunk.ReadOnly, Files: files, RequestedAt: mgr.now()})
-	if err != nil {
-		return err
-	}
-	entries, err := os.ReadDir(extra)
-	for _, e := range entries {
-		if !e.IsDir() && isMissing(m.Name()+"/"+e.Name()) {
-			err = errors.Join(err, os.Rename(filepath.Join(extra, e.Name()), filepath.Join(dir, e.Name())))
+	return mgr.ReadStored(ctx, initial.Name, initial.Content, func(c *chunk.Content) error {
+		tree, err := dirtree.Read(c)
+		if err != nil || !tree.IsDir() {
+			return err
 		}
-	}
-	return err
+		tree.FollowFileLinks()
+		tree = tree.Select(func(e *dirtree.Entry) bool { return e.Mode.IsRegular() && isMissing(e.Path) })
+		return tree.Extract(ctx, dir, dirtree.ExtractOptions{Owner: dirtree.OwnerOrNil(uid, gid)})
+	})
 }

@@ -3,8 +3,6 @@ package content
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -14,62 +12,60 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file gives the files that a task has written to a later task, or to a user.
 
-// restoreWrittenFiles moves the staged files of an earlier attempt or job into the working directory
+// restoreWrittenFiles puts the files of an earlier attempt or job into the working directory
 // and the environment of a shell or notebook.
-func (mgr *Manager) restoreWrittenFiles(ctx context.Context, a *pb.Assignment, inputsDir string) error {
+func (mgr *Manager) restoreWrittenFiles(ctx context.Context, a *pb.Assignment) error {
 	if !taskdir.IsInteractive(a) {
 		return nil
 	}
 	dir := mgr.site.TaskDir(a.GetTask().GetId())
-	if slices.ContainsFunc(a.GetInputs(), taskdir.IsWrittenFilesInput) {
-		uid, gid, err := mgr.site.OwnerIDs(a)
-		if err != nil {
-			return err
-		}
-		staged := filepath.Join(inputsDir, taskconventions.WrittenFilesInput)
-		if err := restorePackages(ctx, dir, filepath.Join(staged, taskconventions.WrittenPackagesDir)); err != nil {
-			return fmt.Errorf("cannot restore the installed packages: %w", err)
-		}
-		options := codecopy.RestoreOptions{UID: uid, GID: gid}
-		if a.GetCheckpoint() != nil {
-			_, options.CheckpointDir = mgr.Task(a).LocateCheckpointDir()
-		}
-		if err := codecopy.Restore(dir, staged, options); err != nil {
-			return fmt.Errorf("cannot restore the files of the working directory: %w", err)
-		}
-		if err := os.RemoveAll(staged); err != nil {
+	if at := slices.IndexFunc(a.GetInputs(), taskdir.IsWrittenFilesInput); at >= 0 {
+		in := a.Inputs[at]
+		if err := mgr.ReadStored(ctx, in.GetName(), in.GetContent(), func(c *chunk.Content) error { return mgr.restoreFrom(ctx, a, c) }); err != nil {
 			return err
 		}
 	}
 	return codecopy.MarkInteractive(dir)
 }
 
-// restorePackages applies and removes the staged changes to the environment, if there are any.
-func restorePackages(ctx context.Context, taskDir, staged string) error {
-	if info, err := os.Lstat(staged); err != nil || !info.IsDir() {
-		return nil
-	}
-	saved, err := os.OpenRoot(staged)
+func (mgr *Manager) restoreFrom(ctx context.Context, a *pb.Assignment, c *chunk.Content) error {
+	dir := mgr.site.TaskDir(a.GetTask().GetId())
+	uid, gid, err := mgr.site.OwnerIDs(a)
 	if err != nil {
 		return err
 	}
-	defer saved.Close()
-	if err := envbuild.RestoreChanges(ctx, taskDir, saved); err != nil {
+	files, err := dirtree.ReadWrittenFiles(c)
+	if err != nil {
 		return err
 	}
-	return os.RemoveAll(staged)
+	if err := mgr.Store.MakeRoom(c.Manifest().DiskUsage()); err != nil {
+		return err
+	}
+	if packages := files.Sub(taskconventions.WrittenPackagesDir); packages != nil {
+		if err := envbuild.RestoreChanges(ctx, dir, packages); err != nil {
+			return fmt.Errorf("cannot restore the installed packages: %w", err)
+		}
+	}
+	var checkpointDir string
+	if a.GetCheckpoint() != nil {
+		_, checkpointDir = mgr.Task(a).LocateCheckpointDir()
+	}
+	files = files.SubDir(".").Select(func(e *dirtree.Entry) bool { return e.Path != taskconventions.WrittenPackagesDir })
+	if err := codecopy.Restore(ctx, dir, files, dirtree.OwnerOrNil(uid, gid), checkpointDir); err != nil {
+		return fmt.Errorf("cannot restore the files of the working directory: %w", err)
+	}
+	return nil
 }
 
-// WrittenFileStore stores the files that tasks have written. *save.Results implements it.
+// WrittenFileStore lists the files that tasks have written. *save.Results implements it.
 type WrittenFileStore interface {
 	// ListWrittenFiles returns the files of the requested task, or nil if the task has none.
-	ListWrittenFiles(*pb.StoreWrittenFilesRequest) (*codecopy.Written, error)
-	// AddWrittenFiles adds a copy of the files to the store, and pins the content for the caller.
-	AddWrittenFiles(context.Context, *codecopy.Written) (*chunk.Manifest, error)
+	ListWrittenFiles(context.Context, *pb.StoreWrittenFilesRequest) (*codecopy.Written, error)
 	// LostPaths returns the paths of a task whose data the node could not keep.
 	LostPaths(taskID string) []string
 }
@@ -80,7 +76,7 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	if err := requireServer(ctx); err != nil {
 		return nil, err
 	}
-	written, err := s.writtenFiles.ListWrittenFiles(req)
+	written, err := s.writtenFiles.ListWrittenFiles(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +88,7 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 		return resp, nil
 	}
 	defer written.Close()
-	m, err := s.writtenFiles.AddWrittenFiles(ctx, written)
+	m, err := written.Save(ctx, s.manager.Store.Store, dirtree.SaveOptions{IsLive: true})
 	if err != nil {
 		return nil, s.toAPIError(err)
 	}
@@ -100,6 +96,6 @@ func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFil
 	s.scheduleUnpin(d)
 	resp.ManifestSha256 = d[:]
 	resp.Content = manifestToStat(m)
-	resp.OmittedFiles = int32(written.Omitted.Unreadable)
+	resp.OmittedFiles = int32(len(written.Unreadable()))
 	return resp, nil
 }

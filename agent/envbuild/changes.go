@@ -1,28 +1,31 @@
 package envbuild
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
-	"syscall"
 
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file carries the changes that a shell or notebook makes to its environment, such as installed
-// packages, to a later task. The changes have the stored format of a volume.
+// packages, to a later task.
 
 const (
 	baselineFile = "environment.json" // in the task's directory
-	locationFile = "location.json"    // next to the pieces of the archive
+	locationFile = "location.json"    // in the task's directory, and in the stored changes
+	changesDir   = "files"            // in the stored changes
+
+	maxLocationBytes = 64 << 10
 )
 
 // baseline describes the environment of a task before any changes.
@@ -42,8 +45,8 @@ type entryState struct {
 	Mode       fs.FileMode `json:"m"`
 }
 
-func stateOfEntry(info fs.FileInfo) entryState {
-	return entryState{info.Sys().(*syscall.Stat_t).Ino, info.Size(), info.ModTime().UnixNano(), info.Mode()}
+func stateOfEntry(e *dirtree.ListedEntry) entryState {
+	return entryState{e.Stat.Inode, e.Stat.Size, e.Stat.ModifiedNS, e.Mode}
 }
 
 // isConnection reports whether Connect creates the path for each task.
@@ -77,17 +80,15 @@ func TrackChanges(taskDir string, t Task, at string) error {
 }
 
 func listFiles(root *os.Root) (map[string]entryState, error) {
+	l, err := dirtree.Walk(context.Background(), root, ".", "", dirtree.WalkOptions{})
+	if err != nil {
+		return nil, err
+	}
 	files := map[string]entryState{}
-	return files, fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		info, err := d.Info()
-		if err == nil {
-			files[name] = stateOfEntry(info)
-		}
-		return err
-	})
+	for _, e := range l.Entries {
+		files[e.Path] = stateOfEntry(e)
+	}
+	return files, nil
 }
 
 // openBaseline returns nil if TrackChanges was not called for the task. Otherwise, the caller must close
@@ -116,11 +117,10 @@ func openBaseline(taskDir string) (*baseline, *os.Root, error) {
 // Changes lists what an ended task has changed in its environment. Create it with ScanChanges, and close it
 // afterward.
 type Changes struct {
-	Bytes int64 // size of the changed files
+	Bytes   int64 // size of the changed files
+	Listing *dirtree.Listing
 
-	location Location
-	root     *os.Root
-	pieces   []*dirarchive.Piece
+	root *os.Root
 }
 
 // ScanChanges returns nil if the task in taskDir has no tracked environment, or has not changed it.
@@ -129,84 +129,77 @@ func ScanChanges(ctx context.Context, taskDir string) (*Changes, error) {
 	if b == nil || err != nil {
 		return nil, err
 	}
-	c := &Changes{location: b.Location, root: root}
-	options := dirarchive.WalkOptions{OwnerUID: b.Owner.UID, IsUpperLayer: b.Files == nil, Deleted: b.deletedPaths(root)}
-	hasChanges := len(options.Deleted) > 0
-	options.Include = func(name string, info fs.FileInfo) bool {
-		isBytecode := info.Mode().IsRegular() && path.Base(path.Dir(name)) == "__pycache__"
-		if isBytecode || b.isConnection(name) || b.Files[name] == stateOfEntry(info) {
-			return false
-		}
-		hasChanges = true
-		c.Bytes += info.Size()
-		return true
-	}
-	err = dirarchive.Walk(ctx, root, options, func(p *dirarchive.Piece) error {
-		c.pieces = append(c.pieces, p)
-		return nil
-	})
-	if err != nil || !hasChanges {
+	c := &Changes{root: root}
+	if err := c.scan(ctx, taskDir, b); err != nil || c.Listing == nil {
 		c.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-// deletedPaths returns the missing entries of the directories that still exist.
-func (b *baseline) deletedPaths(root *os.Root) (names []string) {
-	dirs := map[string]bool{".": true}
-	for _, name := range slices.Sorted(maps.Keys(b.Files)) { // parents come first
-		if !dirs[path.Dir(name)] || b.isConnection(name) {
-			continue
-		}
-		switch info, err := root.Lstat(name); {
-		case errors.Is(err, fs.ErrNotExist):
-			names = append(names, name)
-		case err == nil && info.IsDir():
-			dirs[name] = true
-		}
+func (c *Changes) scan(ctx context.Context, taskDir string, b *baseline) error {
+	files, err := dirtree.Walk(ctx, c.root, ".", "", dirtree.WalkOptions{IsUpperLayer: b.Files == nil})
+	if err != nil {
+		return err
 	}
-	return names
+	if err := cmp.Or(files.CheckComplete(), files.CheckHardLinks(b.Owner.UID)); err != nil {
+		return err
+	}
+	files.AddDeletions(maps.Keys(b.Files))
+	hasChanges := false
+	files.Keep(func(e *dirtree.ListedEntry) bool {
+		isBytecode := e.Mode.IsRegular() && path.Base(path.Dir(e.Path)) == "__pycache__"
+		if e.Mode.IsDir() || isBytecode || b.isConnection(e.Path) || b.Files[e.Path] == stateOfEntry(e) {
+			return e.Mode.IsDir()
+		}
+		hasChanges = true
+		c.Bytes += e.Size
+		return true
+	})
+	if !hasChanges {
+		return nil
+	}
+	if err := writeJSON(filepath.Join(taskDir, locationFile), b.Location); err != nil {
+		return err
+	}
+	location, err := dirtree.Walk(ctx, dirtree.Local(taskDir), locationFile, "", dirtree.WalkOptions{})
+	if err != nil {
+		return err
+	}
+	c.Listing = dirtree.NewListing("")
+	c.Listing.Graft(changesDir, files)
+	c.Listing.Graft(locationFile, location)
+	return nil
 }
 
 // Close releases the environment's directory.
 func (c *Changes) Close() { _ = c.root.Close() }
 
-// CopyTo writes the changes into the new directory dest.
-func (c *Changes) CopyTo(ctx context.Context, dest string) error {
-	if err := os.Mkdir(dest, 0o755); err != nil {
-		return err
-	}
-	for _, p := range c.pieces {
-		if _, err := p.WriteFile(ctx, dirarchive.Files{Root: c.root}, filepath.Join(dest, p.Name)); err != nil || ctx.Err() != nil {
-			return errors.Join(err, ctx.Err())
-		}
-	}
-	return writeJSON(filepath.Join(dest, locationFile), c.location)
-}
-
-// RestoreChanges applies a result of CopyTo to the tracked environment of a task that has not started. It
+// RestoreChanges applies stored Changes to the tracked environment of a task that has not started. It
 // does nothing if the task has no such environment.
-func RestoreChanges(ctx context.Context, taskDir string, saved *os.Root) error {
+func RestoreChanges(ctx context.Context, taskDir string, saved *dirtree.Tree) error {
 	b, root, err := openBaseline(taskDir)
 	if b == nil || err != nil {
 		return err
 	}
 	defer root.Close()
 	var earlier Location
-	data, _, err := readLimited(saved, locationFile)
-	if err := errors.Join(err, json.Unmarshal(data, &earlier)); err != nil {
+	location := saved.Sub(locationFile)
+	if location == nil {
+		return fmt.Errorf("%s is missing", locationFile)
+	}
+	if err := json.NewDecoder(io.LimitReader(location.Entries[0].Open(), maxLocationBytes)).Decode(&earlier); err != nil {
 		return fmt.Errorf("cannot read %s: %w", locationFile, err)
 	}
-	source, err := dirarchive.DirSource(saved)
-	if err != nil {
-		return err
+	files := saved.Sub(changesDir)
+	if files == nil { // release 0.10.0 has stored the changes
+		files, err = dirtree.ReadPieces(saved)
 	}
-	options := dirarchive.ExtractOptions{Target: dirarchive.ExistingDir, UID: b.Owner.UID, GID: b.Owner.GID}
-	if b.Files == nil {
-		options.Target = dirarchive.UpperLayer
+	if err != nil || !files.IsDir() {
+		return cmp.Or(err, dirtree.ErrInvalid)
 	}
-	if err := dirarchive.Extract(ctx, source, root, options); err != nil {
+	o := dirtree.ExtractOptions{Owner: dirtree.OwnerOrNil(b.Owner.UID, b.Owner.GID), Update: true, Replace: true, IsUpperLayer: b.Files == nil}
+	if err := files.Extract(ctx, root.Name(), o); err != nil {
 		return err
 	}
 	return Move(root.Name(), earlier, b.Location, b.Owner)

@@ -20,6 +20,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // newImportStore returns a store that holds at most limit bytes. The limit 0 means no limit.
@@ -113,7 +114,7 @@ func (s *importSource) importInto(t *testing.T, store *chunk.Store, url string) 
 	if err != nil {
 		return nil, err
 	}
-	return dest.Commit(t.Context(), name)
+	return dirtree.SaveImport(t.Context(), store, dest, name)
 }
 
 // checkImport imports a URL, and compares the stored files with the source's current files.
@@ -128,12 +129,16 @@ func (s *importSource) checkImport(t *testing.T, store *chunk.Store, url string)
 		t.Fatal(err)
 	}
 	defer c.Close()
-	for i, e := range m.Entries {
-		if e.Dir {
+	tree, err := dirtree.Read(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range tree.Entries {
+		if e.Mode.IsDir() {
 			continue
 		}
-		got, err := io.ReadAll(c.FileReader(i))
-		if err != nil || !bytes.Equal(got, (*s.files.Load())[path.Base(e.Path)]) {
+		got, err := io.ReadAll(e.Open())
+		if err != nil || !bytes.Equal(got, (*s.files.Load())[path.Base(path.Join(tree.Name, e.Path))]) {
 			t.Errorf("the imported %s differs from the source (error %v)", e.Path, err)
 		}
 	}
@@ -188,7 +193,8 @@ func TestImportThatCannotFitFailsBeforeTheDownload(t *testing.T) {
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NO_CAPACITY || !strings.Contains(err.Error(), want) || s.requests.Load() > 1 {
 			t.Errorf("%s: the import returned %v after %d requests, want %q", kind, err, s.requests.Load(), want)
 		}
-		s.checkImport(t, newImportStore(t, 101), url)
+		const indexBytes = 28
+		s.checkImport(t, newImportStore(t, 101+indexBytes), url)
 	}
 }
 

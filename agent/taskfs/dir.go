@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -158,6 +159,16 @@ func (d *Dir) statInOwnDir(name string, info *fileInfo) (ok bool) {
 		return false
 	}
 	return info.load(dir, last) == nil
+}
+
+// Readdir is like dir.Readdir, for a directory that d has opened. It omits hidden files.
+func (d *Dir) Readdir(dir *os.File, n int) (infos []fs.FileInfo, err error) {
+	err = AsUser(d.access.user, func() (err error) {
+		infos, err = dir.Readdir(n)
+		infos = slices.DeleteFunc(infos, func(i fs.FileInfo) bool { return !d.isOwn && d.access.check(int(dir.Fd()), i.Name()) != nil })
+		return err
+	})
+	return infos, err
 }
 
 // Readlink returns the target of a symbolic link.

@@ -33,6 +33,12 @@ func (f *fileInfo) Mode() fs.FileMode {
 	case unix.S_IFREG:
 		return perm
 	case unix.S_IFDIR:
+		if f.stat.Mode&unix.S_ISGID != 0 {
+			perm |= fs.ModeSetgid
+		}
+		if f.stat.Mode&unix.S_ISVTX != 0 {
+			perm |= fs.ModeSticky
+		}
 		return perm | fs.ModeDir
 	case unix.S_IFLNK:
 		return perm | fs.ModeSymlink

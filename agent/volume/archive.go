@@ -3,18 +3,20 @@ package volume
 import (
 	"bytes"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file converts between a directory and stored content.
@@ -22,10 +24,10 @@ import (
 // stamps describes the stored content that a directory last equaled.
 type stamps struct {
 	Digest []byte `json:"digest"`
-	// Pieces has a dirarchive.Piece.Stamp for each dirarchive.PieceKey. While a piece has that stamp, the
-	// stored piece equals the files. An empty stamp proves nothing.
+	// Pieces has a dirtree.Stamp for each piece, by its name. While a piece has that stamp, the stored piece equals
+	// the files. The empty name stands for the entries without data.
 	Pieces map[string]string `json:"pieces"`
-	// Added has the disk space of the pieces that the preceding content lacks.
+	// Added has the disk space of the files in the manifest that the preceding content lacks, by their hashes.
 	Added          map[string]int64 `json:"added,omitempty"`
 	UsedBytes      int64            `json:"used_bytes,omitempty"`
 	RewrittenBytes int64            `json:"rewritten_bytes,omitempty"` // see pb.VolumeState
@@ -46,20 +48,32 @@ type storedFiles struct {
 	takenAt  time.Time
 }
 
-// walk divides the directory's files into pieces. onChanged is nil unless a task is using them.
-func (d *directory) walk(ctx context.Context, onChanged func(), visit func(*os.Root, *dirarchive.Piece) error) error {
-	root, err := os.OpenRoot(d.root())
-	if err != nil {
-		return err
-	}
-	defer root.Close()
+// walk lists the directory's files, which are in root.
+func (d *directory) walk(ctx context.Context, root *os.Root) (*dirtree.Listing, error) {
 	info, err := root.Lstat(taskconventions.VolumeDataDir)
 	if err != nil || !info.IsDir() { // a task that runs as the agent's user can do that
-		return fmt.Errorf("the directory %s was deleted or replaced; create it again", filepath.Join(d.root(),
+		return nil, fmt.Errorf("the directory %s was deleted or replaced; create it again", filepath.Join(d.root(),
 			taskconventions.VolumeDataDir))
 	}
-	options := dirarchive.WalkOptions{OwnerUID: int(info.Sys().(*syscall.Stat_t).Uid), OnChanged: onChanged}
-	return dirarchive.Walk(ctx, root, options, func(p *dirarchive.Piece) error { return visit(root, p) })
+	l, err := dirtree.Walk(ctx, root, ".", taskconventions.VolumeContentName, dirtree.WalkOptions{})
+	if err != nil {
+		return nil, err
+	}
+	l.Entries[0].Modified = 0 // the top directory is the agent's
+	return l, l.CheckHardLinks(int(info.Sys().(*syscall.Stat_t).Uid))
+}
+
+// stampText returns the stamp of entries as a value of stamps.Pieces. An empty stamp proves nothing.
+func stampText(entries []*dirtree.ListedEntry, before time.Time) string {
+	if stamp := dirtree.StampOf(entries, before); stamp != (dirtree.Stamp{}) {
+		return hex.EncodeToString(stamp[:16])
+	}
+	return ""
+}
+
+// entriesWithoutData returns the entries of a divided listing that are in no piece.
+func entriesWithoutData(l *dirtree.Listing) []*dirtree.ListedEntry {
+	return slices.DeleteFunc(slices.Clone(l.Entries), (*dirtree.ListedEntry).HasPiece)
 }
 
 // storeIdle stores a directory that no task is using. With verify, it also reads the stored pieces that it
@@ -146,8 +160,14 @@ func (d *directory) extract(ctx context.Context, c *chunk.Content, uid, gid int)
 		return err
 	}
 	defer root.Close()
-	source := dirarchive.ContentSource(c.Manifest(), c.FileReader)
-	if err := dirarchive.Extract(ctx, source, root, dirarchive.ExtractOptions{UID: uid, GID: gid}); err != nil {
+	tree, err := dirtree.ReadVolume(c)
+	if err == nil && !tree.IsDir() {
+		err = fmt.Errorf("%w: the volume is not a directory", dirtree.ErrInvalid)
+	}
+	if err != nil {
+		return err
+	}
+	if err := tree.Extract(ctx, d.root(), dirtree.ExtractOptions{Owner: dirtree.OwnerOrNil(uid, gid)}); err != nil {
 		return err
 	}
 	// The agent mounts these directories, and a user can upload the first version.
@@ -155,16 +175,16 @@ func (d *directory) extract(ctx context.Context, c *chunk.Content, uid, gid int)
 		info, err := root.Lstat(name)
 		isOptional := name == environmentDir && errors.Is(err, os.ErrNotExist)
 		if !isOptional && (err != nil || !info.IsDir()) {
-			return fmt.Errorf("%w: %s is not a directory", dirarchive.ErrInvalid, name)
+			return fmt.Errorf("%w: %s is not a directory", dirtree.ErrInvalid, name)
 		}
 	}
-	pieces := map[string]string{}
-	err = d.walk(ctx, nil, func(_ *os.Root, p *dirarchive.Piece) error {
-		pieces[dirarchive.PieceKey(p.Name)] = p.Stamp
-		return nil
-	})
-	if err != nil {
+	l, err := d.walk(ctx, root)
+	if err != nil || dirtree.IndexChunks(c.Manifest()).To == 0 {
 		return nil // without stamps, the next store reads all files
+	}
+	pieces := map[string]string{}
+	for _, p := range l.Divide(0) {
+		pieces[p.Name] = stampText(p.Entries, time.Now())
 	}
 	digest := c.Manifest().Digest()
 	return writeJSON(filepath.Join(d.path, stampsFile), stamps{Digest: digest[:], Pieces: pieces})

@@ -8,6 +8,8 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,7 +18,7 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/ctxtime"
 	"llmos/transport/chunk"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file copies the changed pieces of a directory. DESIGN.md explains why the copy of a directory in use
@@ -50,10 +52,9 @@ const (
 
 // capturedPiece tells where the bytes of a piece are.
 type capturedPiece struct {
-	file      chunk.TreeFile
-	stamp     string // see stamps.Pieces
-	diskBytes int64
-	paths     []string // of the entries of a pack that this capture has copied
+	file  chunk.TreeFile
+	stamp string // see stamps.Pieces
+	piece *dirtree.Piece
 }
 
 // capture is a copy of a directory. Its pieces are in the base or in the scratch directory.
@@ -62,15 +63,19 @@ type capture struct {
 	store *chunk.Store
 	base  *chunk.Content // the content that the directory last equaled; may be nil
 
-	hasReliableTimes bool
-	isOverlay        bool
+	isOverlay  bool
+	settleTime time.Duration
 
-	pieces  map[string]capturedPiece // as of the last pass, by dirarchive.PieceKey
-	takenAt time.Time                // the start of that pass
+	// As of the last pass.
+	listing    *dirtree.Listing
+	pieces     []capturedPiece
+	otherStamp string // of the entries without data
+	equalsBase bool
+	takenAt    time.Time // the start of the pass
 }
 
 func newCapture(d *directory, store *chunk.Store, known stamps) *capture {
-	c := &capture{dir: d, store: store, hasReliableTimes: chunk.HasReliableChangeTimes(d.path), pieces: map[string]capturedPiece{}}
+	c := &capture{dir: d, store: store, settleTime: settleTime}
 	var fs unix.Statfs_t
 	c.isOverlay = unix.Statfs(d.path, &fs) == nil && fs.Type == unix.OVERLAYFS_SUPER_MAGIC
 	digest, err := chunk.DigestFromBytes(known.Digest)
@@ -81,13 +86,13 @@ func newCapture(d *directory, store *chunk.Store, known stamps) *capture {
 		c.base = nil
 		return c
 	}
-	for _, e := range c.base.Manifest().Entries[1:] {
-		key := dirarchive.PieceKey(path.Base(e.Path))
-		piece := capturedPiece{file: chunk.TreeFile{Base: c.base, BasePath: e.Path, Size: e.Size}}
-		if c.hasReliableTimes && c.base.HasFile(e.Path, e.Size) {
-			piece.stamp = known.Pieces[key]
+	c.otherStamp = known.Pieces[""]
+	c.equalsBase = true
+	for _, e := range c.base.Manifest().Entries {
+		_, name, _ := strings.Cut(e.Path, "/")
+		if stamp := known.Pieces[name]; stamp != "" && c.base.HasFile(e.Path, e.Size) {
+			c.pieces = append(c.pieces, capturedPiece{file: chunk.TreeFile{Base: c.base, BasePath: e.Path}, stamp: stamp})
 		}
-		c.pieces[key] = piece
 	}
 	return c
 }
@@ -159,76 +164,89 @@ type passResult struct {
 
 // pass walks the directory, and copies the pieces that may differ from the previous pass.
 func (c *capture) pass(ctx context.Context, mode passMode) (result passResult, err error) {
-	previous := c.pieces
-	c.pieces = make(map[string]capturedPiece, len(previous))
+	root, err := os.OpenRoot(c.dir.root())
+	if err != nil {
+		return result, err
+	}
+	defer root.Close()
 	c.takenAt = time.Now()
-	settledNS := c.takenAt.Add(-settleTime).UnixNano()
+	settled := c.takenAt.Add(-c.settleTime)
+	if mode == idlePass {
+		settled = c.takenAt
+	}
+	l, err := c.dir.walk(ctx, root)
+	if err != nil {
+		return result, err
+	}
+	previous := make(map[string]capturedPiece, len(c.pieces))
+	for _, piece := range c.pieces {
+		previous[piece.stamp] = piece
+	}
+	delete(previous, "")
+	var pieces []capturedPiece
 	hasCopied := false
-	var onChanged func()
-	if mode == runningPass {
-		onChanged = func() { result.isBusy = true }
-	}
-	err = c.dir.walk(ctx, onChanged, func(root *os.Root, p *dirarchive.Piece) error {
-		key := dirarchive.PieceKey(p.Name)
-		piece := previous[key]
-		if piece.stamp == "" || piece.stamp != p.Stamp {
+	for _, p := range l.Divide(0) {
+		stamp := stampText(p.Entries, settled)
+		piece, isKnown := previous[stamp]
+		if !isKnown {
 			hasCopied = true
-			isSettled := p.ChangedNS < settledNS
-			result.isBusy = result.isBusy || !isSettled || !c.hasReliableTimes
+			result.isBusy = result.isBusy || stamp == ""
 			start := time.Now()
-			var err error
-			piece, err = c.copyPiece(ctx, root, p, mode, mode == idlePass || mode == runningPass && isSettled)
+			piece, err = c.copyPiece(ctx, l, p, mode, stamp)
 			result.copyTime += time.Since(start)
-			if errors.Is(err, dirarchive.ErrChanged) && onChanged != nil {
-				onChanged()
-				return nil
-			}
-			if err != nil {
-				return err
-			}
 		}
-		piece.file.Path = p.Name
-		piece.file.Mode = 0o600
-		piece.diskBytes = p.DiskBytes
-		c.pieces[key] = piece
-		return nil
-	})
-	if err != nil { // the next pass can still use the rest of the base
-		for key, piece := range previous {
-			if _, isVisited := c.pieces[key]; !isVisited && piece.file.Base != nil {
-				c.pieces[key] = piece
-			}
+		if err != nil {
+			break
+		}
+		if piece.piece = p; len(p.Entries) > 0 {
+			pieces = append(pieces, piece)
 		}
 	}
-	result.isUnchanged = !hasCopied && !result.isBusy && len(c.pieces) == len(previous)
-	return result, err
+	if err == nil {
+		err = l.CheckComplete()
+	}
+	if err != nil && (mode != runningPass || !errors.Is(err, chunk.ErrSourceChanged)) {
+		// The pass may have overwritten the earlier copies. The next pass can still use its own, and the base.
+		c.pieces = append(pieces, slices.DeleteFunc(c.pieces, func(p capturedPiece) bool { return p.file.Base == nil })...)
+		c.otherStamp = ""
+		return result, err
+	}
+	otherStamp := stampText(entriesWithoutData(l), settled)
+	result.isBusy = result.isBusy || l.HasChanged || otherStamp == ""
+	result.isUnchanged = !hasCopied && !result.isBusy && otherStamp == c.otherStamp
+	c.equalsBase = c.equalsBase && result.isUnchanged
+	c.listing = l
+	c.pieces = pieces
+	c.otherStamp = otherStamp
+	return result, nil
 }
 
-// copyPiece copies p into the scratch directory. With keepsStamp, later passes can rely on the piece's stamp.
-func (c *capture) copyPiece(ctx context.Context, root *os.Root, p *dirarchive.Piece, mode passMode,
-	keepsStamp bool) (capturedPiece, error) {
-	piece := capturedPiece{paths: p.Paths()}
-	files := dirarchive.Files{Root: root}
-	if keepsStamp && c.hasReliableTimes {
-		piece.stamp = p.Stamp
+// copyPiece copies p into the scratch directory. Later passes can rely on the stamp of the result.
+func (c *capture) copyPiece(ctx context.Context, l *dirtree.Listing, p *dirtree.Piece, mode passMode, stamp string) (capturedPiece, error) {
+	piece := capturedPiece{stamp: stamp}
+	o := dirtree.ReadOptions{IsLive: true}
+	if mode == pausedPass {
+		piece.stamp = ""
+	} else if stamp != "" && mode == runningPass {
+		o.BeforeRead = c.exposeLaterWrites
 	}
-	if piece.stamp != "" && mode == runningPass {
-		files.BeforeRead = c.exposeLaterWrites
-	}
-	if p.DataPath != "" && mode == idlePass { // the store copies the file
-		piece.file = chunk.TreeFile{SourcePath: path.Join(filepath.Base(c.dir.root()), p.DataPath), Size: p.Size}
+	if !p.IsPack() && mode == idlePass { // the store copies the file
+		piece.file = chunk.TreeFile{SourcePath: path.Join(filepath.Base(c.dir.root()), p.Name)}
 		return piece, nil
 	}
-	// The next pass updates this file, although a change of the piece's times has changed its name.
-	name := path.Join(captureDir, fmt.Sprintf("%x", sha256.Sum256([]byte(p.Slot()))))
+	// The next pass updates this file, although the piece's stamp has changed.
+	name := path.Join(captureDir, fmt.Sprintf("%x", sha256.Sum256([]byte(p.Entries[0].Path))))
 	target := filepath.Join(c.dir.path, name)
 	var existing unix.Stat_t
 	_ = unix.Lstat(target, &existing)
-	if err := c.store.MakeRoom(max(p.DiskBytes-existing.Blocks*512, 0)); err != nil { // other tasks need the rest of the disk
+	if err := c.store.MakeRoom(max(p.DiskBytes()-existing.Blocks*512, 0)); err != nil { // other tasks need the rest of the disk
 		return piece, fmt.Errorf("cannot copy the changed files: %w", err)
 	}
-	size, err := p.WriteFile(ctx, files, target)
-	piece.file = chunk.TreeFile{SourcePath: name, Size: size, HardLink: true, IsScratch: true}
+	failures, err := p.WriteFile(ctx, target, o)
+	if l.Omit(failures); len(failures) > 0 {
+		piece.stamp = ""
+	}
+	piece.file = chunk.TreeFile{SourcePath: name, HardLink: true, IsScratch: true}
 	return piece, err
 }
 
@@ -246,14 +264,12 @@ func (c *capture) exposeLaterWrites(f *os.File) error {
 
 // commit adds the pieces of the last pass to the store, and pins the content.
 func (c *capture) commit(ctx context.Context) (*chunk.Manifest, error) {
-	var files []chunk.TreeFile
-	equalsBase := c.base != nil && c.base.IsComplete() && len(c.pieces) == c.base.Manifest().NumFiles()
-	for _, piece := range c.pieces {
-		files = append(files, piece.file)
-		equalsBase = equalsBase && path.Base(piece.file.BasePath) == piece.file.Path
-	}
-	if equalsBase && c.store.Pin(c.base.Manifest().Digest()) == nil {
+	if c.equalsBase && c.base.IsComplete() && c.store.Pin(c.base.Manifest().Digest()) == nil {
 		return c.base.Manifest(), nil
+	}
+	files := c.listing.IndexFiles()
+	for _, piece := range c.pieces {
+		files = append(files, piece.piece.Describe(piece.file))
 	}
 	top, err := os.OpenRoot(c.dir.path)
 	if err != nil {

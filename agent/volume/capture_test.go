@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"archive/tar"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +19,7 @@ import (
 	"llmos/agent/exec/procfs"
 	"llmos/test/harness/wait"
 	"llmos/transport/chunk"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 type testVolume struct {
@@ -55,7 +54,7 @@ func (v *testVolume) write(name, text string) {
 
 // settle waits until the change times of all files can prove something.
 func (v *testVolume) settle() {
-	if !chunk.HasReliableChangeTimes(v.path) {
+	if !dirtree.HasReliableChangeTimes(v.path) {
 		v.t.Skip("the temporary directory has no reliable change times")
 	}
 	changedAt := time.Now()
@@ -71,11 +70,13 @@ func (v *testVolume) save(pause pauseFunc) (*storedFiles, map[string]string) {
 	v.must(err)
 	defer content.Close()
 	files := map[string]string{}
-	v.must(dirarchive.Read(dirarchive.ContentSource(stored.manifest, content.FileReader), "data", func(h *tar.Header, in io.Reader) error {
-		data, err := io.ReadAll(in)
-		files[h.Name] = string(data)
-		return err
-	}))
+	tree, err := dirtree.ReadVolume(content)
+	v.must(err)
+	for _, e := range tree.Sub("data").Entries[1:] {
+		data, err := io.ReadAll(e.Open())
+		v.must(err)
+		files[e.Path] = string(data)
+	}
 	return stored, files
 }
 
@@ -99,8 +100,8 @@ func TestQuietVolumeNeedsNoPauseAndAddsOnlyItsChanges(t *testing.T) {
 	v.write("file1000", "new")
 	v.settle()
 	second, files := v.save(v.forbidPause)
-	if files["file1000"] != "new" || len(files) != 2000 || len(second.Added) != 1 || second.RewrittenBytes != second.addedBytes() {
-		t.Errorf("after an edit, the version has %q in %d files and adds %v, want the edit in one rewritten piece",
+	if files["file1000"] != "new" || len(files) != 2000 || len(second.Added) != 2 || second.RewrittenBytes != second.addedBytes() {
+		t.Errorf("after an edit, the version has %q in %d files and adds %v, want one rewritten pack and the times",
 			files["file1000"], len(files), second.Added)
 	}
 	v.must(os.Remove(filepath.Join(v.data, "file500")))
@@ -214,7 +215,7 @@ func TestFailedPauseIsTriedAgain(t *testing.T) {
 			v.write("file", "text")
 			v.must(os.Mkdir(filepath.Join(v.path, captureDir), 0o700))
 			c := newCapture(v.directory, v.store, stamps{})
-			c.hasReliableTimes = false // the volume then never counts as quiet
+			c.settleTime = time.Hour // the volume then never counts as quiet
 			pauses := 0
 			err := c.copyInUse(t.Context(), func(ctx context.Context, do func(context.Context) error) error {
 				if pauses++; pauses <= len(test.failures) {

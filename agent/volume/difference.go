@@ -1,15 +1,14 @@
 package volume
 
 import (
-	"archive/tar"
 	"bytes"
-	"errors"
-	"io"
-	"maps"
-	"path"
+	"cmp"
+	"encoding/hex"
+	"slices"
+	"strings"
 
 	"llmos/transport/chunk"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file compares a capture with its base. The servers decide from the result how long the base stays.
@@ -17,15 +16,28 @@ import (
 // describe returns the stamps of the committed content m. old has those of the base.
 func (c *capture) describe(m *chunk.Manifest, old stamps) stamps {
 	digest := m.Digest()
-	s := stamps{Digest: digest[:], Pieces: map[string]string{}, Added: map[string]int64{}}
-	shared := c.piecesSharedWithBase(m)
-	for key, piece := range c.pieces {
-		s.Pieces[key] = piece.stamp
-		s.UsedBytes += piece.diskBytes
-		if !shared[key] {
-			s.Added[key] = piece.diskBytes
+	s := stamps{Digest: digest[:], Pieces: map[string]string{"": c.otherStamp}, Added: map[string]int64{}}
+	diskBytes := map[string]int64{}
+	for _, piece := range c.pieces {
+		s.Pieces[piece.piece.Name] = piece.stamp
+		diskBytes[piece.piece.Name] = piece.piece.DiskBytes()
+	}
+	for _, e := range c.listing.Entries[1:] {
+		if e.HasPiece() || !e.Mode.IsRegular() { // a further hard link takes no space
+			s.UsedBytes += e.Stat.DiskBytes
 		}
 	}
+	inBase := map[string]bool{}
+	if c.base != nil {
+		forEachFile(c.base.Manifest(), func(hash string, _ chunk.Entry) { inBase[hash] = true })
+	}
+	shared := map[string]bool{}
+	forEachFile(m, func(hash string, e chunk.Entry) {
+		_, name, _ := strings.Cut(e.Path, "/")
+		if shared[hash] = inBase[hash]; !shared[hash] {
+			s.Added[hash] = cmp.Or(diskBytes[name], e.Size)
+		}
+	})
 	for key, bytes := range old.Added {
 		if !shared[key] {
 			s.RewrittenBytes += bytes
@@ -36,45 +48,25 @@ func (c *capture) describe(m *chunk.Manifest, old stamps) stamps {
 		s.RewrittenBytes = old.RewrittenBytes
 		s.DeletesFiles = old.DeletesFiles
 	} else if c.base != nil {
-		s.DeletesFiles = c.deletesFiles(shared)
+		s.DeletesFiles = c.deletesFiles()
 	}
 	return s
 }
 
-func (c *capture) piecesSharedWithBase(m *chunk.Manifest) map[string]bool {
-	if c.base == nil {
-		return nil
-	}
-	inBase := map[string]int{}
-	for i, e := range c.base.Manifest().Entries {
-		inBase[dirarchive.PieceKey(path.Base(e.Path))] = i
-	}
-	shared := map[string]bool{}
-	for i, e := range m.Entries {
-		key := dirarchive.PieceKey(path.Base(e.Path))
-		if k, exists := inBase[key]; exists && !e.Dir {
-			shared[key] = m.HasSameFile(i, c.base.Manifest(), k)
+func forEachFile(m *chunk.Manifest, visit func(hash string, e chunk.Entry)) {
+	for file, e := range m.Entries {
+		if e.Size > 0 && m.HasChunkHashes() {
+			sum := m.FileSum(file)
+			visit(hex.EncodeToString(sum[:16]), e)
 		}
 	}
-	return shared
 }
 
-// deletesFiles reports whether the capture lacks a path of the base. It reads only the packs that have changed.
-func (c *capture) deletesFiles(shared map[string]bool) bool {
-	paths := map[string]bool{}
-	for _, piece := range c.pieces {
-		for _, name := range piece.paths {
-			paths[name] = true
-		}
+// deletesFiles reports whether the capture lacks a path of the base.
+func (c *capture) deletesFiles() bool {
+	old, err := dirtree.ReadVolume(c.base)
+	if err != nil {
+		return true // a base that cannot be read may have any files
 	}
-	old := dirarchive.ContentSource(c.base.Manifest(), c.base.FileReader)
-	maps.DeleteFunc(old.Sizes, func(name string, _ int64) bool { return dirarchive.IsPack(name) && shared[dirarchive.PieceKey(name)] })
-	errDeleted := errors.New("deleted")
-	err := dirarchive.Read(old, "", func(h *tar.Header, _ io.Reader) error {
-		if !paths[h.Name] {
-			return errDeleted
-		}
-		return nil
-	})
-	return err != nil // a base that cannot be read may have any files
+	return slices.ContainsFunc(old.Entries, func(e dirtree.Entry) bool { return c.listing.Find(e.Path) == nil })
 }

@@ -16,7 +16,7 @@ import (
 	"llmos/proto/util/atomicfile"
 	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file gives a directory to a starting task.
@@ -33,7 +33,7 @@ func (m *Manager) Open(ctx context.Context, a *pb.Assignment, waiting func(reaso
 			continue
 		}
 		err = fmt.Errorf("cannot provide volume %s: %w", v.Definition.GetName(), err)
-		if errors.Is(err, dirarchive.ErrInvalid) {
+		if errors.Is(err, dirtree.ErrInvalid) {
 			return err
 		}
 		return starterror.Wrap(starterror.Node, false, err)

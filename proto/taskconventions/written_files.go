@@ -12,9 +12,6 @@ const (
 	// WrittenFilesInput is the path of the input with the files that an earlier task wrote. The agent
 	// moves those files into the working directory.
 	WrittenFilesInput = ".llmos-files"
-	// WrittenFilesLayout is the file, among stored written files, that lists links, empty directories
-	// and deleted files.
-	WrittenFilesLayout = ".llmos-layout.json"
 	// WrittenPackagesDir is the directory, among stored written files, with the changes to the environment.
 	WrittenPackagesDir = ".llmos-packages"
 	// WrittenFilesRetention is the minimum time for which the count limits spare stored written files.

@@ -84,18 +84,16 @@ var errSeparateEntries = errors.New("the ranks saved separate checkpoints")
 
 // openEntryView returns the primary entry of parts[main], with the files that the other parts add.
 func (s *clusterService) openEntryView(ctx context.Context, st *state.State, parts []*readableContent, main int) (*clienttransfer.View, error) {
-	var readers []clienttransfer.TreePart
+	tree := &clienttransfer.Tree{}
 	for _, part := range parts {
-		readers = append(readers, clienttransfer.TreePart{Digest: part.digest,
-			Read: func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-				return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
-					return s.relayContent(ctx, st, part, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, sendFunc{send: send})
-				}), nil
-			}})
-	}
-	tree, err := clienttransfer.OpenTree(ctx, readers)
-	if err != nil {
-		return nil, err
+		read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+			return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
+				return s.relayContent(ctx, st, part, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, sendFunc{send: send})
+			}), nil
+		}
+		if err := tree.Add(ctx, part.digest, clienttransfer.Source{Read: read, FailsFast: true}); err != nil {
+			return nil, err
+		}
 	}
 	if savetree.HaveOwnVersions(tree.Indexes, main) {
 		return nil, errSeparateEntries

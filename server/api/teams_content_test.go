@@ -64,13 +64,11 @@ func (a *contentAgent) FetchContent(req *pb.FetchContentRequest, stream grpc.Ser
 
 // writeLocalModel returns a directory with one file of 100 bytes for each letter.
 func (t *teamCluster) writeLocalModel(letters string) (*chunk.LocalFiles, []byte) {
-	dir := t.t.TempDir()
+	var list []chunk.TreeFile
 	for _, letter := range []byte(letters) {
-		t.mustSucceed(nil, os.WriteFile(filepath.Join(dir, string(letter)), bytes.Repeat([]byte{letter}, 100), 0o644))
+		list = append(list, chunk.TreeFile{Path: string(letter), Mode: 0o644, Size: 100, Data: bytes.Repeat([]byte{letter}, 100)})
 	}
-	list, err := chunk.ListTree(t.ctx, dir, "model", nil)
-	t.mustSucceed(nil, err)
-	files, err := chunk.HashListing(t.ctx, list, nil)
+	files, err := chunk.HashFiles(t.ctx, "model", list, nil, nil)
 	t.mustSucceed(nil, err)
 	d := files.Manifest().Digest()
 	return files, d[:]

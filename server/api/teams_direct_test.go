@@ -31,7 +31,9 @@ func (t *teamCluster) requestPullOffer(user, artifact string) (*pb.DirectOffer, 
 func (t *teamCluster) requestPushOffer(user string) *pb.DirectOffer {
 	path := filepath.Join(t.t.TempDir(), "large")
 	t.mustSucceed(nil, os.WriteFile(path, []byte(strings.Repeat("abc", 6<<20)), 0o644))
-	files, err := clienttransfer.PreparePush(t.ctx, path, "large", nil, nil)
+	list, err := clienttransfer.ListPush(t.ctx, path, "large", nil)
+	t.mustSucceed(nil, err)
+	files, err := list.Hash(t.ctx, nil)
 	t.mustSucceed(nil, err)
 	digest := files.Manifest().Digest()
 	manifest := files.Manifest().Encode()

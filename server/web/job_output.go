@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
@@ -16,8 +17,8 @@ import (
 	"llmos/server/api"
 	"llmos/server/jobspec"
 	"llmos/transport"
-	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 // serveJobOutput serves the file that rank 0 of a job published as an output artifact.
@@ -36,36 +37,38 @@ func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 		writeError(w, err)
 		return
 	}
-	digest, err := chunk.DigestFromBytes(version.ManifestSha256)
+	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
+	content, err := ah.openContent(ctx, version, &pb.ReadContentRequest{Artifact: ref, AsQueue: queue})
 	if err != nil {
 		writeError(w, err)
 		return
 	}
-	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
-	started := false
-	readParts := ah.contentReader(ctx, &pb.ReadContentRequest{Artifact: ref, AsQueue: queue})
-	err = clienttransfer.StreamFile(digest, readParts, func(name string, size int64) io.Writer {
-		started = true
-		w.Header().Set("ETag", `"`+jobspec.FormatArtifact(ref)+`"`)
-		w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
-		w.Header().Set("Content-Type", "application/octet-stream")
-		w.Header().Set("Content-Length", strconv.FormatInt(size, 10))
-		return deadlineWriter{w, http.NewResponseController(w)}
-	})
-	if err != nil && !started {
-		writeError(w, err)
-	} // otherwise the client detects a body shorter than Content-Length
+	m := content.Manifest()
+	if m.Entries[0].Dir {
+		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot download %s as a single file: the content is a directory", m.Name()).
+			Hint("to download a directory, use llmos data pull"))
+		return
+	}
+	w.Header().Set("ETag", `"`+jobspec.FormatArtifact(ref)+`"`)
+	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": m.Name()}))
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Content-Length", strconv.FormatInt(m.TotalSize(), 10))
+	file := dirtree.Entry{Content: content, Size: m.TotalSize()}
+	_, _ = io.Copy(deadlineWriter{w, http.NewResponseController(w)}, file.Open()) // the client detects a short body
 }
 
-// contentReader returns a function that reads parts of the content that base names, with the caller's rights.
-func (ah *apiHandler) contentReader(ctx context.Context, base *pb.ReadContentRequest) clienttransfer.ReadPartsFunc {
-	return func(manifest bool, chunks *pb.ContentRanges, take func(*pb.ContentPart) error) error {
-		return ah.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
-			proto.Merge(m, base)
-			proto.Merge(m, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks})
-			return nil
-		}, func(m proto.Message) error { return take(m.(*pb.ContentPart)) })
+// openContent opens the version that base names, with the caller's rights.
+func (ah *apiHandler) openContent(ctx context.Context, v *pb.ArtifactVersion, base *pb.ReadContentRequest) (*clienttransfer.Remote, error) {
+	read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+		return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
+			return ah.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
+				proto.Merge(m, base)
+				proto.Merge(m, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks})
+				return nil
+			}, func(m proto.Message) error { return send(proto.CloneOf(m.(*pb.ContentPart))) })
+		}), nil
 	}
+	return clienttransfer.OpenRemote(ctx, v.ManifestSha256, clienttransfer.Source{Read: read, FailsFast: true})
 }
 
 // findJobOutput returns the latest version of the artifact that rank 0 of the job published, and

@@ -14,9 +14,7 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/proto/volumes"
 	"llmos/transport"
-	"llmos/transport/chunk"
-	"llmos/transport/clienttransfer"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // serveVolumeFiles serves a stored version of a volume as a tar archive.
@@ -30,7 +28,7 @@ func (ah *apiHandler) serveVolumeFiles(w http.ResponseWriter, r *http.Request) {
 	defer release()
 	ctx, cancel := context.WithCancel(rpcContext(r))
 	defer cancel()
-	name, version, source, err := ah.openVolume(ctx, r)
+	name, version, tree, err := ah.openVolume(ctx, r)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -38,39 +36,37 @@ func (ah *apiHandler) serveVolumeFiles(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("ETag", `"`+name+"@"+strconv.FormatUint(version, 10)+`"`)
 	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name + ".tar"}))
 	w.Header().Set("Content-Type", "application/x-tar")
-	if dirarchive.WriteTar(deadlineWriter{w, http.NewResponseController(w)}, source, taskconventions.VolumeDataDir, name) != nil {
+	tree = tree.SubDir(taskconventions.VolumeDataDir)
+	tree.Name = name
+	if tree.WriteTar(deadlineWriter{w, http.NewResponseController(w)}) != nil {
 		panic(http.ErrAbortHandler) // the length is unknown, so only a broken connection shows the failure
 	}
 }
 
 // openVolume returns the name of the volume that r selects, and the number and the files of the version.
-func (ah *apiHandler) openVolume(ctx context.Context, r *http.Request) (name string, number uint64, source dirarchive.Source, err error) {
+func (ah *apiHandler) openVolume(ctx context.Context, r *http.Request) (name string, number uint64, tree *dirtree.Tree, err error) {
 	number, err = strconv.ParseUint(cmp.Or(r.URL.Query().Get("version"), "0"), 10, 64)
 	if err != nil {
-		return "", 0, source, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the version must be a number").At("version", 0)
+		return "", 0, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the version must be a number").At("version", 0)
 	}
 	found, err := ah.services.CallUnary(ctx, pb.ClusterService_ListVolumes_FullMethodName, func(m proto.Message) error {
 		proto.Merge(m, &pb.ListVolumesRequest{Name: r.PathValue("name"), Queue: r.URL.Query().Get("queue")})
 		return nil
 	})
 	if err != nil {
-		return "", 0, source, err
+		return "", 0, nil, err
 	}
 	list := found.(*pb.ListVolumesResponse)
 	view := list.Volumes[0]
 	name = view.Volume.Definition.Name
 	version, err := volumes.SelectVersion(view, number)
 	if err != nil || version == nil {
-		return name, 0, source, err
-	}
-	digest, err := chunk.DigestFromBytes(version.ManifestSha256)
-	if err != nil {
-		return "", 0, source, err
+		return name, 0, &dirtree.Tree{}, err
 	}
 	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
-	content, err := clienttransfer.OpenRemote(digest, ah.contentReader(ctx, &pb.ReadContentRequest{Artifact: ref, Index: list.Index}))
-	if err != nil {
-		return "", 0, source, err
+	content, err := ah.openContent(ctx, version, &pb.ReadContentRequest{Artifact: ref, Index: list.Index})
+	if err == nil {
+		tree, err = dirtree.ReadVolume(content)
 	}
-	return name, version.Version, dirarchive.ContentSource(content.Manifest, content.FileReader), nil
+	return name, version.Version, tree, err
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -18,83 +17,18 @@ import (
 	"llmos/transport/codec"
 )
 
-// Add copies a file or directory into the store, atomically and durably, and pins the content once
-// for the caller. The copy uses reflinks where the file system supports them. Add uses hard links
-// only if src.HardLink is set, because programs sometimes write to a file after reporting the file
-// as finished. The error wraps ErrUnsupportedSource, ErrSourceChanged or ErrNoSpace where
-// applicable.
-func (s *Store) Add(ctx context.Context, src Source) (*Manifest, error) {
-	m := &Manifest{}
-	if err := src.buildManifestEntries(m); needsPacks(err) {
-		return s.addPacked(ctx, src)
-	} else if err != nil {
-		return nil, err
-	}
-	a := &addOperation{store: s, src: src, manifest: m}
-	if src.imported != nil {
-		a.moveFromDir = src.imported.dir
-	}
-	return s.addListedFiles(ctx, a)
-}
+// This file copies files into the store. See AddTree.
 
-// AddGenerated is like Add for a directory of the given name and size that write creates at dest. The
-// files are not copied again.
-func (s *Store) AddGenerated(ctx context.Context, name string, size int64, write func(dest string) error) (*Manifest, error) {
-	s.spaceMu.Lock()
-	err := s.ensureSpace(size, size)
-	s.spaceMu.Unlock()
-	if err != nil {
-		return nil, err
-	}
-	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
-	if err != nil {
-		return nil, err
-	}
-	defer os.RemoveAll(tmp)
-	if err := write(filepath.Join(tmp, name)); err != nil {
-		return nil, wrapNoSpace(err)
-	}
-	root, err := os.OpenRoot(tmp)
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	return s.Add(ctx, Source{Root: root, Path: name, OwnerUID: -1, Quiescent: true, HardLink: true})
-}
-
-// addPacked adds a directory as packs (tar archives), for a tree that a manifest cannot list.
-func (s *Store) addPacked(ctx context.Context, src Source) (*Manifest, error) {
-	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
-	if err != nil {
-		return nil, err
-	}
-	defer os.RemoveAll(tmp)
-	err = writePacks(ctx, src, tmp, func(need int64) error {
-		s.spaceMu.Lock()
-		defer s.spaceMu.Unlock()
-		return s.ensureSpace(need, need)
-	})
-	if err != nil {
-		return nil, err
-	}
-	root, err := os.OpenRoot(tmp)
-	if err != nil {
-		return nil, err
-	}
-	defer root.Close()
-	packs := Source{Root: root, Path: path.Base(src.Path), OwnerUID: -1, Verify: src.Verify}
-	m := &Manifest{}
-	if err := packs.buildManifestEntries(m); err != nil && !errors.Is(err, errTooManyEntries) {
-		return nil, err
-	}
-	return s.addListedFiles(ctx, &addOperation{store: s, src: packs, manifest: m, moveFromDir: tmp})
+// TempDir creates a directory on the store's file system. The caller deletes it, or else the next OpenStore.
+func (s *Store) TempDir() (string, error) {
+	return os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
 }
 
 func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest, error) {
 	m := a.manifest
 	defer a.cleanup()
 	if err := a.reserveSpace(); err != nil {
-		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), WrapNoSpace(err))
 	}
 	sums, err := a.copyFiles(ctx)
 	if err != nil {
@@ -109,44 +43,32 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 		return nil, unsupportedSourceError("%v", err)
 	}
 	if err := a.commitToStore(ctx); err != nil {
-		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), WrapNoSpace(err))
 	}
 	return m, nil
 }
 
-// addOperation is the state of one call to Add.
+// addOperation is the state of one call to AddTree.
 type addOperation struct {
 	store         *Store
-	src           Source
+	src           TreeSource
 	manifest      *Manifest
 	checksums     checksumTable
 	dir           string
 	reservedBytes int64
-	ignoresLimits bool   // see TreeSource.IgnoresLimits
-	moveFromDir   string // source directory whose files may be moved into the store; empty means copy
 
-	tree   []TreeFile               // by entry; nil unless the content is a tree
+	tree   []TreeFile               // by entry
 	linked map[int]fileVerification // the files that are links to an earlier tree, which were not read
 }
 
-// treeFile returns the source of entry i of a tree. The result is zero for other content.
-func (a *addOperation) treeFile(i int) TreeFile {
-	if a.tree == nil {
-		return TreeFile{}
-	}
-	return a.tree[i]
-}
-
-func (a *addOperation) mayHardLink(i int) bool { return a.src.HardLink || a.treeFile(i).HardLink }
-
-// reserveSpace creates the destination files and reserves space for them. Moved, hard-linked and
+// reserveSpace creates the destination files and reserves space for them. Hard-linked and
 // reflinked files count against the store's limit but need no free disk space.
 func (a *addOperation) reserveSpace() (err error) {
 	s, size := a.store, a.manifest.TotalSize()
-	if a.dir, err = os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix); err != nil {
+	if a.dir, err = s.TempDir(); err != nil {
 		return err
 	}
-	need, shares := int64(0), a.moveFromDir != "" || a.src.HardLink || a.canReflink()
+	need, shares := int64(0), a.canReflink()
 	for _, e := range a.manifest.Entries {
 		if !shares {
 			need += e.diskBytes
@@ -161,7 +83,7 @@ func (a *addOperation) reserveSpace() (err error) {
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
 	s.evictExpired()
-	if err := s.evictUntilFits(size, need); err != nil && !a.ignoresLimits {
+	if err := s.evictUntilFits(size, need); err != nil && !a.src.IgnoresLimits {
 		return err
 	}
 	if err := createContentFiles(a.dir, a.manifest, make); err != nil {
@@ -177,10 +99,7 @@ func (a *addOperation) reserveSpace() (err error) {
 // canReflink reports whether source files can be reflinked into the store, by cloning one file as a
 // test.
 func (a *addOperation) canReflink() bool {
-	i := slices.IndexFunc(a.manifest.Entries, func(e Entry) bool { return e.Size > 0 })
-	if a.tree != nil {
-		i = slices.IndexFunc(a.tree, func(f TreeFile) bool { return f.Size > 0 && f.SourcePath != "" && f.Base == nil })
-	}
+	i := slices.IndexFunc(a.tree, func(f TreeFile) bool { return f.Size > 0 && f.SourcePath != "" && f.Base == nil && !f.HardLink })
 	if i < 0 {
 		return false
 	}
@@ -210,7 +129,7 @@ func (a *addOperation) cleanup() {
 // copyFiles copies all files and returns the hashes of their chunks.
 func (a *addOperation) copyFiles(ctx context.Context) ([]chunkHashes, error) {
 	m := a.manifest
-	isOnDisk := func(file int) bool { return a.treeFile(file).Data == nil && a.treeFile(file).Base == nil }
+	isOnDisk := func(file int) bool { return a.tree[file].Data == nil && a.tree[file].Base == nil }
 	isConcurrent := func(file int) bool { return isOnDisk(file) && m.isLargeFile(file) }
 	sums := make([][]chunkHashes, len(m.Entries))
 	var progressMu sync.Mutex
@@ -220,15 +139,15 @@ func (a *addOperation) copyFiles(ctx context.Context) ([]chunkHashes, error) {
 		} else {
 			sums[file], err = a.addTreeFile(ctx, file)
 		}
-		if err != nil && a.tree != nil {
+		if err != nil {
 			return &TreeFileError{a.tree[file].Path, err}
 		}
-		if err == nil && a.src.OnCopied != nil {
+		if a.src.OnCopied != nil {
 			progressMu.Lock()
 			defer progressMu.Unlock()
 			a.src.OnCopied(m.Entries[file].Size)
 		}
-		return err
+		return nil
 	})
 	return slices.Concat(sums...), err
 }
@@ -242,22 +161,17 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 		return nil, err
 	}
 	defer in.Close()
-	if a.moveFromDir != "" {
-		if err := os.Rename(filepath.Join(a.moveFromDir, filepath.FromSlash(e.Path)), filepath.Join(a.dir, dataFileName(i))); err != nil {
-			return nil, err
-		}
-	}
-	growing, shown := a.treeFile(i).Growing, cmp.Or(a.treeFile(i).SourcePath, e.Path)
+	growing, shown := a.tree[i].Growing, a.shownPath(i)
 	before, err := in.Stat()
 	if err != nil || !before.Mode().IsRegular() || before.Size() < e.Size || before.Size() > e.Size && !growing {
 		return nil, fmt.Errorf("%w: the size of %s has changed", ErrSourceChanged, shown)
 	}
-	if uid, ok := fileOwner(before); ok && a.src.OwnerUID >= 0 && uid != a.src.OwnerUID && !hasStoreXattr(in) {
+	if !a.tree[i].IsScratch && CheckOwner(in, a.src.OwnerUID) != nil {
 		return nil, unsupportedSourceError("%s is not owned by the task's user", shown)
 	}
 	from, out := in, in
 	name := filepath.Join(a.dir, dataFileName(i))
-	inPlace := a.moveFromDir != "" || a.mayHardLink(i) && hardLinkOpenFile(in, name) == nil
+	inPlace := a.tree[i].HardLink && hardLinkOpenFile(in, name) == nil
 	if !inPlace {
 		if out, err = os.OpenFile(name, os.O_RDWR, 0); err != nil {
 			return nil, fmt.Errorf("cannot store %s: %w", e.Path, err)
@@ -267,10 +181,10 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 			from = out
 		}
 	}
-	e.spans = codec.DetectLayout(from, e.Size)
+	e.spans = a.tree[i].layout(from)
 	sums, err := copyAndHashChunks(ctx, from, out, e.spans)
 	if err != nil {
-		return nil, fmt.Errorf("cannot store %s: %w", shown, wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", shown, WrapNoSpace(err))
 	}
 	after, err := in.Stat()
 	if err != nil || !growing && (after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime())) {
@@ -302,7 +216,7 @@ func copyAndHashChunks(ctx context.Context, from, out *os.File, spans []codec.Sp
 	file := &Manifest{Entries: []Entry{{spans: spans}}}
 	file.buildChunkIndex()
 	sums := make([]chunkHashes, file.numChunks)
-	err := forEachParallel(ctx, len(sums), func(i int, buf []byte) error {
+	err := ForEachParallel(ctx, len(sums), func(i int, buf []byte) error {
 		k := file.Chunk(i)
 		if k.Size == MaxSize && isHole(from, k.Offset, MaxSize) {
 			sums[i] = zeroChunkHashes()
@@ -318,7 +232,7 @@ func copyAndHashChunks(ctx context.Context, from, out *os.File, spans []codec.Sp
 		if from == out {
 			return nil
 		}
-		err := writeWithHoles(out, buf, k.Offset)
+		err := WriteWithHoles(out, buf, k.Offset)
 		startWriteback(out, k.Offset, int64(k.Size)) // the final sync then has little left to do
 		return err
 	})
@@ -399,7 +313,7 @@ func (a *addOperation) deduplicateFiles(ctx context.Context, root *os.Root) erro
 	files := map[uint64]int{} // entry index by hash prefix of the file's first chunk
 	for i, e := range m.Entries {
 		_, inEarlierTree := a.linked[i]
-		isLink := inEarlierTree || a.mayHardLink(i) && !a.treeFile(i).IsScratch || a.src.isStoredFile(e.Path)
+		isLink := inEarlierTree || a.tree[i].HardLink && !a.tree[i].IsScratch
 		if e.Size > 0 && !isLink {
 			files[m.firstSumPrefix(i)] = i
 		}
@@ -432,7 +346,7 @@ func (a *addOperation) completePartialContent(ctx context.Context, root *os.Root
 // in root.
 func (c *Content) copyMissingChunks(ctx context.Context, root *os.Root) error {
 	for _, r := range c.MissingChunks() {
-		err := forEachParallel(ctx, r.To-r.From, func(i int, buf []byte) error {
+		err := ForEachParallel(ctx, r.To-r.From, func(i int, buf []byte) error {
 			k := c.manifest.Chunk(r.From + i)
 			if err := readChunkData(root, k, buf[:k.Size]); err != nil {
 				return err
@@ -446,17 +360,19 @@ func (c *Content) copyMissingChunks(ctx context.Context, root *os.Root) error {
 	return nil
 }
 
-// openEntry opens a source file for Add. O_NONBLOCK prevents a hang if the file has been replaced
-// by a named pipe.
-func (a *addOperation) openEntry(i int) (*os.File, error) {
-	src, shown := &a.src, a.manifest.Entries[i].Path
-	name := path.Join(path.Dir(src.Path), shown)
-	if a.tree != nil {
-		name = a.tree[i].SourcePath
-		shown = name
+// shownPath returns the name of a source file for a message.
+func (a *addOperation) shownPath(i int) string {
+	if a.tree[i].Root != nil {
+		return a.manifest.Entries[i].Path
 	}
-	in, err := src.Root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	if IsSymlinkEscape(src.Root, name, err) {
+	return a.tree[i].SourcePath
+}
+
+// openEntry opens a source file. O_NONBLOCK prevents a hang if the file has been replaced by a named pipe.
+func (a *addOperation) openEntry(i int) (*os.File, error) {
+	root, name, shown := cmp.Or(a.tree[i].Root, a.src.Root), a.tree[i].SourcePath, a.shownPath(i)
+	in, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if IsSymlinkEscape(root, name, err) {
 		return nil, unsupportedSourceError("%s is a symbolic link that points outside the working directory", shown)
 	}
 	if err != nil {

@@ -42,7 +42,7 @@ func BenchmarkStore(b *testing.B) {
 	defer root.Close()
 	sourceStore, destStore := newStore(b, filepath.Join(dir, "near")), newStore(b, filepath.Join(dir, "far"))
 	add := func() *Manifest {
-		m, err := sourceStore.Add(ctx, Source{Root: root, Path: "model", OwnerUID: -1})
+		m, err := addPath(ctx, sourceStore, root, "model")
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -105,7 +105,8 @@ func BenchmarkStore(b *testing.B) {
 		destStore.RemoveIfUnpinned(m.Digest())
 	})
 	run("stage", func() {
-		if _, err := sourceStore.Stage(ctx, m.Digest(), filepath.Join(dir, "staged"), 65534, 65534, ReadOnly); err != nil {
+		if _, err := stageFiles(ctx, sourceStore, m.Digest(), filepath.Join(dir, "staged"),
+			StageOptions{UID: 65534, Access: ReadOnly}); err != nil {
 			b.Fatal(err)
 		}
 	})

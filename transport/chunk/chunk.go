@@ -8,8 +8,8 @@
 // chunk by chunk, and survives a crash. Reads are verified against the chunk's hash. A corrupt
 // chunk is marked as missing, so the next fetch repairs the chunk.
 //
-// ListTree and HashListing describe a user's local files as content without copying the files into
-// a store.
+// HashFiles describes a user's local files as content without copying the files into a store. Package
+// dirtree stores directories as content.
 //
 // This package does no network I/O. Package swarm transfers chunks between nodes, and package codec
 // compresses chunks. Callers decide which content to keep and for how long.

@@ -22,7 +22,7 @@ type Origin struct {
 }
 
 // Compose returns the manifest of content that consists of pieces, and the origin of each of its
-// chunks. The result equals the manifest that Add computes for the same files. No data is read.
+// chunks. No data is read.
 func Compose(pieces []Piece) (*Manifest, []Origin, error) {
 	pieces = slices.SortedFunc(slices.Values(pieces), func(a, b Piece) int { return strings.Compare(a.Path, b.Path) })
 	m := &Manifest{}
@@ -48,6 +48,6 @@ func Compose(pieces []Piece) (*Manifest, []Origin, error) {
 
 // FindFile returns the index in m.Entries of the file with the given path.
 func (m *Manifest) FindFile(path string) (file int, found bool) {
-	file, found = slices.BinarySearchFunc(m.Entries, path, func(e Entry, path string) int { return strings.Compare(e.Path, path) })
-	return file, found && !m.Entries[file].Dir
+	file = m.SearchPath(path)
+	return file, file < len(m.Entries) && m.Entries[file].Path == path && !m.Entries[file].Dir
 }

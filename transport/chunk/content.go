@@ -247,7 +247,7 @@ func (c *Content) writeVerifiedChunk(i int, raw []byte, checksum Checksum) error
 		err = c.recordChunkArrival(i, k)
 	}
 	if err != nil {
-		return fmt.Errorf("write chunk %d of %s: %w", i, c.object.digest, wrapNoSpace(err))
+		return fmt.Errorf("write chunk %d of %s: %w", i, c.object.digest, WrapNoSpace(err))
 	}
 	return nil
 }
@@ -259,7 +259,7 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 	}
 	mu := &c.writeMu[k.File%len(c.writeMu)]
 	mu.Lock()
-	err = writeWithHoles(f, raw, k.Offset)
+	err = WriteWithHoles(f, raw, k.Offset)
 	mu.Unlock()
 	if err == nil && !c.defersSync {
 		// Start writeback early so that the final sync has little left to do. Errors can be

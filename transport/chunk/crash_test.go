@@ -94,7 +94,7 @@ func addDirectoryToStore(from, to string) error {
 	if err != nil {
 		return err
 	}
-	_, err = dst.Add(context.Background(), Source{Root: root, Path: "s", OwnerUID: -1})
+	_, err = addPath(context.Background(), dst, root, "s")
 	return err
 }
 
@@ -287,7 +287,7 @@ func runPowerLossTest(t *testing.T) {
 	sourceStore, staged := t.TempDir(), filepath.Join(t.TempDir(), "staged")
 	store := newStore(t, sourceStore)
 	m := addFiles(t, store, "s", crashTestFiles())
-	if _, err := store.Stage(t.Context(), m.Digest(), staged, -1, -1, ReadWrite); err != nil {
+	if _, err := stageContent(t.Context(), store, m.Digest(), staged, ReadWrite); err != nil {
 		t.Fatal(err)
 	}
 	for action, from := range map[string]string{"fetch": sourceStore, "add": staged} {

@@ -59,6 +59,13 @@ func (s *Store) MakeRoom(bytes int64) error {
 	return s.allocateOutsideStore(bytes, func() error { return nil })
 }
 
+// MakeRoomForContent is like MakeRoom for bytes that also count against the store's limit.
+func (s *Store) MakeRoomForContent(bytes int64) error {
+	s.spaceMu.Lock()
+	defer s.spaceMu.Unlock()
+	return s.ensureSpace(bytes, bytes)
+}
+
 // allocateOutsideStore frees need bytes for a copy outside the store but on the same disk, then
 // calls take to allocate the space.
 func (s *Store) allocateOutsideStore(need int64, take func() error) error {

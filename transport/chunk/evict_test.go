@@ -113,7 +113,7 @@ func TestEvictionRemovesLeastRecentlyUsedFirst(t *testing.T) {
 	for _, m := range all[:3] {
 		copyMissingChunks(t, s, src, m)
 	}
-	if _, err := s.Stage(context.Background(), all[0].Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite); err != nil {
+	if _, err := stageContent(context.Background(), s, all[0].Digest(), filepath.Join(t.TempDir(), "resume"), ReadWrite); err != nil {
 		t.Fatal(err)
 	}
 	s = newStore(t, dir)

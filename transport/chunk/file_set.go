@@ -165,7 +165,7 @@ func (c *Content) allocateMissingFiles(files FileSet, shared map[int]string) err
 		if err != nil {
 			return err
 		}
-		err = c.manifest.allocateFile(f, file)
+		err = c.manifest.AllocateFile(f, file)
 		if err := errors.Join(err, f.Close()); err != nil {
 			return err
 		}

@@ -2,16 +2,13 @@ package chunk
 
 import (
 	"bytes"
-	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"encoding/gob"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"llmos/transport/codec"
 )
@@ -21,58 +18,32 @@ import (
 
 const (
 	// hashCacheFormat must change with the encoding of packs, the detection of spans or a hash function.
-	hashCacheFormat   = 1
+	hashCacheFormat   = 2
 	maxHashCaches     = 64 // one for each uploaded directory
-	maxHashCacheBytes = 8 << 20
-
-	// Upper bounds on the resolution of file times, with and without fractions of a second.
-	fineTimeResolution   = 50 * time.Millisecond
-	coarseTimeResolution = 2 * time.Second
+	maxHashCacheBytes = 64 << 20
 )
 
-// fileStamp is the metadata that reveals a change to a file. Times are in Unix nanoseconds.
-type fileStamp struct {
-	size, modified, changed int64
-	device, inode           uint64
-}
-
-// isRacy reports whether a write after now could leave the stamp unchanged, because the write could
-// fall into the same clock tick as the previous change.
-func (s fileStamp) isRacy(now time.Time) bool {
-	resolution := fineTimeResolution
-	if s.changed%int64(time.Second) == 0 {
-		resolution = coarseTimeResolution
-	}
-	return s.changed >= now.Add(-resolution).UnixNano()
-}
-
-// stampKey is a hash of the paths, modes and stamps from which a file of a manifest is generated.
-// The zero key means that the file must not be cached.
-type stampKey [sha256.Size]byte
+// stampKey is a TreeFile.Stamp.
+type stampKey = [sha256.Size]byte
 
 // cachedFile is the result of hashing one file of a manifest.
 type cachedFile struct {
-	Size      int64
 	Spans     []codec.Span
 	Sums      []Sum
 	Checksums []Checksum
 }
 
-// hashCache holds the hashes of one directory. A nil cache is always empty. Errors are ignored,
+// HashCache holds the hashes of one directory. A nil cache is always empty. Errors are ignored,
 // because a lost cache only makes the client read the files again.
-type hashCache struct {
+type HashCache struct {
 	path   string
 	loaded map[stampKey]*cachedFile
-	keys   []stampKey // by manifest entry
 }
 
-// loadHashCache reads the cache for the directory root from cacheDir. It returns nil if cacheDir is empty.
-func loadHashCache(cacheDir, root string) *hashCache {
-	if cacheDir == "" {
-		return nil
-	}
+// LoadHashCache reads the cache for the directory root from cacheDir.
+func LoadHashCache(cacheDir, root string) *HashCache {
 	name := fmt.Sprintf("%d-%x", hashCacheFormat, sha256.Sum256([]byte(root)))
-	c := &hashCache{path: filepath.Join(cacheDir, name)}
+	c := &HashCache{path: filepath.Join(cacheDir, name)}
 	info, err := os.Stat(c.path)
 	if err != nil || info.Size() > maxHashCacheBytes {
 		return c
@@ -91,68 +62,38 @@ func loadHashCache(cacheDir, root string) *hashCache {
 	return c
 }
 
-// stampFiles computes the key of each file of l. It must precede all reads of the files.
-func (c *hashCache) stampFiles(ctx context.Context, l *LocalFiles) error {
+// find returns the hashes of a file, or nil if the file must be read.
+func (c *HashCache) find(f *TreeFile) *cachedFile {
 	if c == nil {
 		return nil
 	}
-	now := time.Now()
-	c.keys = make([]stampKey, len(l.manifest.Entries))
-	return forEachParallel(ctx, len(c.keys), func(file int, buf []byte) error {
-		if !l.manifest.Entries[file].Dir {
-			c.keys[file] = l.stampKey(file, now, buf)
-		}
-		return nil
-	})
-}
-
-func (l *LocalFiles) stampKey(file int, now time.Time, buf []byte) stampKey {
-	text := fmt.Appendf(buf[:0], "packed=%t\x00", l.packs != nil)
-	for _, i := range l.listing.withAncestors(l.listedRange(file)) {
-		e := l.listing.EntryAt(i)
-		text = fmt.Appendf(text, "%s\x00%s\x00%d\x00", e.Path, e.Link, uint32(e.Mode))
-		if !e.Mode.IsRegular() {
-			continue
-		}
-		s, ok := readFileStamp(l.listing.DiskPath(i))
-		isAsListed := s.size == e.Size && s.modified == e.modified
-		if !ok || !isAsListed || s.isRacy(now) {
-			return stampKey{}
-		}
-		for _, n := range []uint64{uint64(s.size), uint64(s.modified), uint64(s.changed), s.device, s.inode} {
-			text = binary.LittleEndian.AppendUint64(text, n)
-		}
-	}
-	return sha256.Sum256(text)
-}
-
-// find returns the hashes of a manifest entry, or nil if the entry must be read.
-func (c *hashCache) find(file int) *cachedFile {
-	if c == nil {
-		return nil
-	}
-	return c.loaded[c.keys[file]]
+	return c.loaded[f.Stamp]
 }
 
 // save replaces the cache with the hashes of l. It neither locks nor syncs the cache, because
-// loadHashCache rejects the result of concurrent or interrupted writes.
-func (c *hashCache) save(l *LocalFiles) {
+// LoadHashCache rejects the result of concurrent or interrupted writes.
+func (c *HashCache) save(l *LocalFiles) {
 	if c == nil {
 		return
 	}
 	m := l.manifest
 	files := map[stampKey]*cachedFile{}
-	for file, key := range c.keys {
-		if key == (stampKey{}) {
+	isCurrent := true
+	for file, f := range l.files {
+		if f.Stamp == (stampKey{}) {
 			continue
 		}
+		isCurrent = isCurrent && c.loaded[f.Stamp] != nil
 		e := m.Entries[file]
 		r := m.chunksOf(file)
-		files[key] = &cachedFile{e.Size, e.spans, m.sums[r.From:r.To], l.checksums[r.From:r.To]}
+		files[f.Stamp] = &cachedFile{e.spans, m.sums[r.From:r.To], l.checksums[r.From:r.To]}
+	}
+	if isCurrent {
+		return
 	}
 	var body bytes.Buffer
 	err := gob.NewEncoder(&body).Encode(files)
-	if err != nil || len(files) == 0 || sha256.Size+body.Len() > maxHashCacheBytes {
+	if err != nil || sha256.Size+body.Len() > maxHashCacheBytes {
 		return
 	}
 	sum := sha256.Sum256(body.Bytes())
@@ -163,7 +104,7 @@ func (c *hashCache) save(l *LocalFiles) {
 	trimHashCaches(dir)
 }
 
-func (c *hashCache) remove() {
+func (c *HashCache) remove() {
 	if c != nil {
 		_ = os.Remove(c.path)
 	}

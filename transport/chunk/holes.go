@@ -46,8 +46,8 @@ func isMostlyData(data []byte, at int64) bool {
 	return zeros == 0 || zeros < len(data)/4
 }
 
-// writeWithHoles is like f.WriteAt, but turns zero blocks into holes. It does not extend f with a hole.
-func writeWithHoles(f *os.File, data []byte, at int64) error {
+// WriteWithHoles is like f.WriteAt, but turns zero blocks into holes. It does not extend f with a hole.
+func WriteWithHoles(f *os.File, data []byte, at int64) error {
 	if isMostlyData(data, at) {
 		_, err := f.WriteAt(data, at)
 		return err
@@ -90,6 +90,13 @@ func (w *SparseWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
+// Truncate discards the data after the first size bytes.
+func (w *SparseWriter) Truncate(size int64) error {
+	w.size = size
+	w.written = size
+	return w.file.Truncate(size)
+}
+
 // Finish completes a file that ends with a hole.
 func (w *SparseWriter) Finish() error {
 	if w.written == w.size {
@@ -106,7 +113,7 @@ func MirrorFile(ctx context.Context, out, in *os.File, size int64) error {
 		return err
 	}
 	const step = MaxSize / 2 // both halves of the buffer are in use
-	return forEachParallel(ctx, int((size+step-1)/step), func(i int, buf []byte) error {
+	return ForEachParallel(ctx, int((size+step-1)/step), func(i int, buf []byte) error {
 		at := int64(i) * step
 		n := min(step, size-at)
 		want, have := buf[:n], buf[step:step+n]
@@ -122,6 +129,6 @@ func MirrorFile(ctx context.Context, out, in *os.File, size int64) error {
 				return err
 			}
 		}
-		return wrapNoSpace(writeWithHoles(out, want, at))
+		return WrapNoSpace(WriteWithHoles(out, want, at))
 	})
 }

@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"archive/tar"
 	"bufio"
 	"context"
 	"crypto/sha256"
@@ -71,7 +70,7 @@ func (im *Import) Reuse(ctx context.Context, files []ImportFile) (reused []bool,
 	return search.reused, nil
 }
 
-// noteOrigins remembers the origins for Commit, and returns the indices of the files by origin.
+// noteOrigins remembers the origins for RecordOrigins, and returns the indices of the files by origin.
 func (im *Import) noteOrigins(files []ImportFile) map[originKey][]int {
 	im.mu.Lock()
 	defer im.mu.Unlock()
@@ -123,16 +122,16 @@ func (s *originSearch) searchContent(ctx context.Context, d Digest, dir string) 
 	if !im.by.CanRead(d) && !c.hasProof(im.by.ID) {
 		return nil
 	}
-	_, isPacked := c.manifest.packedFileCount()
 	packs := &packedFileCopier{content: c, cached: -1}
 	for _, e := range entries {
 		var missing []int
 		for _, i := range s.wanted[e.key] {
 			f := s.files[i]
+			isPacked := e.file < len(c.manifest.Entries) && c.manifest.Entries[e.file].Size > f.Size
 			if isPacked {
 				err = im.createFile(f, func(to string) error { return packs.copyTo(ctx, to, e, f.Size) })
 			} else {
-				err = im.createFile(f, func(to string) error { return im.linkStoredFile(ctx, to, c, e.file, f) })
+				err = im.createFile(f, func(to string) error { return c.linkStoredFile(ctx, to, e.file, f.Size) })
 			}
 			if err != nil {
 				missing = append(missing, i)
@@ -190,8 +189,8 @@ func (im *Import) createFile(f ImportFile, create func(to string) error) error {
 }
 
 // linkStoredFile verifies a file of c, and creates to as a hard link to that file.
-func (im *Import) linkStoredFile(ctx context.Context, to string, c *Content, file int, f ImportFile) error {
-	if file >= len(c.manifest.Entries) || c.manifest.Entries[file].Size != f.Size {
+func (c *Content) linkStoredFile(ctx context.Context, to string, file int, size int64) error {
+	if file >= len(c.manifest.Entries) || c.manifest.Entries[file].Size != size {
 		return ErrNotFound
 	}
 	if err := c.verifyFile(ctx, file, time.Now().Add(-c.store.reuseTrustPeriod())); err != nil {
@@ -202,13 +201,7 @@ func (im *Import) linkStoredFile(ctx context.Context, to string, c *Content, fil
 		return err
 	}
 	defer dir.Close()
-	if err := linkToPath(dir, dataFileName(file), to); err != nil {
-		return err
-	}
-	im.mu.Lock()
-	defer im.mu.Unlock()
-	im.linked[f.Path] = true
-	return nil
+	return linkToPath(dir, dataFileName(file), to)
 }
 
 // packedFileCopier copies files out of packs. It keeps the last chunk, which holds many small files.
@@ -225,7 +218,7 @@ func (p *packedFileCopier) copyTo(ctx context.Context, to string, e originEntry,
 	if e.file >= len(m.Entries) || e.offset < 0 || end > m.Entries[e.file].Size {
 		return ErrNotFound
 	}
-	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, importedFileMode)
+	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, filePerm)
 	if err != nil {
 		return err
 	}
@@ -257,8 +250,9 @@ func (p *packedFileCopier) load(i int) (err error) {
 	return nil
 }
 
-// recordOrigins writes the queue's record of origins into the directory of the content d.
-func (im *Import) recordOrigins(d Digest) error {
+// RecordOrigins records the origins of the import's files in the content d, for later imports. locate reports the
+// place of each file in the content.
+func (im *Import) RecordOrigins(d Digest, locate func(record func(path string, file int, offset int64))) error {
 	if len(im.origins) == 0 {
 		return nil
 	}
@@ -268,49 +262,10 @@ func (im *Import) recordOrigins(d Digest) error {
 	}
 	defer c.Close()
 	var record []byte
-	add := func(name string, file int, offset int64) {
+	locate(func(name string, file int, offset int64) {
 		if key, found := im.origins[name]; found {
 			record = originEntry{key, file, offset}.appendTo(record)
 		}
-	}
-	_, isPacked := c.manifest.packedFileCount()
-	for i, e := range c.manifest.Entries {
-		switch {
-		case e.Dir:
-		case isPacked:
-			if err := c.forEachPackedFile(i, func(name string, offset int64) { add(name, i, offset) }); err != nil {
-				return err
-			}
-		default:
-			add(e.Path, i, 0)
-		}
-	}
+	})
 	return c.writeUploadRecord(originsPrefix, im.queue, record)
-}
-
-// forEachPackedFile calls fn with the path and the data offset of each regular file in a pack.
-func (c *Content) forEachPackedFile(file int, fn func(name string, offset int64)) error {
-	f, err := c.root.Open(dataFileName(file))
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	pack := io.NewSectionReader(f, 0, c.manifest.Entries[file].Size)
-	archive := tar.NewReader(pack)
-	for {
-		header, err := archive.Next()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		offset, err := pack.Seek(0, io.SeekCurrent)
-		if err != nil {
-			return err
-		}
-		if header.Typeflag == tar.TypeReg {
-			fn(header.Name, offset)
-		}
-	}
 }

@@ -4,8 +4,10 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path"
+	"slices"
 	"sort"
 	"strings"
 
@@ -16,14 +18,13 @@ import (
 const (
 	MaxEntries       = 100_000        // files and directories in one content
 	MaxManifestBytes = 768 << 20      // encoded size; the chunk hashes of maxContentBytes need 512 MiB
-	maxPathTextBytes = 64 << 20       // total length of the paths; a directory with more is packed
-	maxPathBytes     = 4096           // length of an entry's path
+	MaxPathBytes     = 4096           // length of an entry's path
 	maxContentBytes  = int64(1) << 44 // total size of all files
 )
 
 // Manifest describes content: a single file, or a directory and everything in it. Entries are
 // sorted by path, so a directory precedes its contents. Manifests come from DecodeManifest,
-// HashListing or a Store, and are immutable.
+// HashFiles or a Store, and are immutable.
 type Manifest struct {
 	Entries []Entry
 
@@ -68,11 +69,8 @@ func (m *Manifest) TotalSize() (n int64) {
 	return n
 }
 
-// NumFiles returns the number of files. For packed content, the files inside the packs are counted.
+// NumFiles returns the number of files in the manifest.
 func (m *Manifest) NumFiles() (n int) {
-	if n, packed := m.packedFileCount(); packed {
-		return n
-	}
 	for _, e := range m.Entries {
 		if !e.Dir {
 			n++
@@ -97,6 +95,35 @@ func (m *Manifest) Chunk(i int) Chunk {
 	}
 	return c
 }
+
+// MatchesChunk reports whether raw matches the hash of chunk i. The result is always false for a
+// version 1 manifest.
+func (m *Manifest) MatchesChunk(i int, raw []byte) bool {
+	return m.sums != nil && m.version.hashChunk(raw) == m.sums[i]
+}
+
+// MatchesV1File reports whether data has the hash of a file in a version 1 manifest.
+func (m *Manifest) MatchesV1File(file int, data io.Reader) (bool, error) {
+	h := sha256.New()
+	_, err := io.Copy(h, data)
+	return [sha256.Size]byte(h.Sum(nil)) == m.Entries[file].sum, err
+}
+
+// DigestWithout returns a hash of the manifest that omits the hashes of one file's chunks.
+func (m *Manifest) DigestWithout(file int) Digest {
+	other := *m
+	chunks := m.chunksOf(file)
+	other.sums = slices.Concat(m.sums[:min(chunks.From, len(m.sums))], m.sums[min(chunks.To, len(m.sums)):])
+	return sha256.Sum256(other.Encode())
+}
+
+// SearchPath returns the index of the first entry whose path is not before the given path.
+func (m *Manifest) SearchPath(path string) int {
+	return sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Path >= path })
+}
+
+// FileChunks returns the range of chunks that belong to a file.
+func (m *Manifest) FileChunks(file int) Range { return m.chunksOf(file) }
 
 // chunksOf returns the range of chunks that belong to a file.
 func (m *Manifest) chunksOf(file int) Range {
@@ -144,7 +171,8 @@ func (m *Manifest) validateEntries() error {
 	dirs := map[string]bool{}
 	for i, e := range m.Entries {
 		switch parent := path.Dir(e.Path); {
-		case e.Path == "" || len(e.Path) > maxPathBytes || strings.ContainsRune(e.Path, 0) || path.Clean(e.Path) != e.Path || !isLocalPath(e.Path) || e.Path == ".":
+		case e.Path == "" || len(e.Path) > MaxPathBytes || strings.ContainsRune(e.Path, 0) || path.Clean(e.Path) != e.Path ||
+			!isLocalPath(e.Path):
 			return fmt.Errorf("entry %d: invalid path %q", i+1, e.Path)
 		case i == 0 && parent != ".":
 			return fmt.Errorf("entry 1: %q is not the top-level file or directory", e.Path)
@@ -161,4 +189,9 @@ func (m *Manifest) validateEntries() error {
 		}
 	}
 	return nil
+}
+
+// isLocalPath reports whether a clean path is below the current directory.
+func isLocalPath(p string) bool {
+	return !path.IsAbs(p) && p != "." && p != ".." && !strings.HasPrefix(p, "../")
 }

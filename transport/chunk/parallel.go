@@ -37,7 +37,7 @@ func ScaleWorkers(n int) int {
 	return n * min(max(runtime.GOMAXPROCS(0)/coresPerUnit, 1), maxScale)
 }
 
-// extraWorkers counts the goroutines that all calls of forEachParallel have started. Concurrent and
+// extraWorkers counts the goroutines that all calls of ForEachParallel have started. Concurrent and
 // nested calls therefore share the idle cores.
 var extraWorkers struct {
 	sync.Mutex
@@ -81,9 +81,9 @@ func loadAverage() int {
 	return int(load + 0.5)
 }
 
-// forEachParallel calls fn for each i in [0, n), on as many goroutines as there are usable cores,
+// ForEachParallel calls fn for each i in [0, n), on as many goroutines as there are usable cores,
 // and returns the first error. buf has space for one chunk and is valid until fn returns.
-func forEachParallel(ctx context.Context, n int, fn func(i int, buf []byte) error) error {
+func ForEachParallel(ctx context.Context, n int, fn func(i int, buf []byte) error) error {
 	var (
 		next   atomic.Int64
 		failed atomic.Pointer[error]
@@ -140,7 +140,7 @@ func (m *Manifest) forEachFile(ctx context.Context, isConcurrent func(file int) 
 	if len(concurrent) == 0 {
 		return nil
 	}
-	return forEachParallel(ctx, len(concurrent), func(i int, _ []byte) error { return fn(concurrent[i]) })
+	return ForEachParallel(ctx, len(concurrent), func(i int, _ []byte) error { return fn(concurrent[i]) })
 }
 
 func (m *Manifest) isLargeFile(file int) bool { return m.Entries[file].Size >= minParallelFileBytes }

@@ -23,8 +23,8 @@ func TestWorkerCountsFollowCores(t *testing.T) {
 
 func TestNestedLoopsShareCores(t *testing.T) {
 	var running, calls atomic.Int32
-	err := forEachParallel(t.Context(), 16, func(int, []byte) error {
-		return forEachParallel(t.Context(), 64, func(int, []byte) error {
+	err := ForEachParallel(t.Context(), 16, func(int, []byte) error {
+		return ForEachParallel(t.Context(), 64, func(int, []byte) error {
 			defer running.Add(-1)
 			if n := int(running.Add(1)); n > runtime.GOMAXPROCS(0) {
 				t.Errorf("%d workers are running, want at most one for each core", n)
@@ -35,6 +35,6 @@ func TestNestedLoopsShareCores(t *testing.T) {
 		})
 	})
 	if err != nil || calls.Load() != 16*64 {
-		t.Errorf("forEachParallel() = %v after %d calls, want nil after %d", err, calls.Load(), 16*64)
+		t.Errorf("ForEachParallel() = %v after %d calls, want nil after %d", err, calls.Load(), 16*64)
 	}
 }

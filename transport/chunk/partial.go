@@ -44,7 +44,7 @@ func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, s
 		c, err = s.tryOpenForWrite(ctx, m, wanted, shared)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot open content %s for writing: %w", m.digest, wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot open content %s for writing: %w", m.digest, WrapNoSpace(err))
 	}
 	if mayDeferSync {
 		c.joinUpdate()
@@ -57,7 +57,7 @@ func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, s
 		err = c.syncProgress(true)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot open content %s for writing: %w", m.digest, wrapNoSpace(err)), c.Close())
+		return nil, errors.Join(fmt.Errorf("cannot open content %s for writing: %w", m.digest, WrapNoSpace(err)), c.Close())
 	}
 	return c, nil
 }
@@ -129,7 +129,7 @@ func (s *Store) createPartialDir(m *Manifest, shared map[int]string, needsSpace 
 		if !needsSpace(file) {
 			return f.Truncate(m.Entries[file].Size)
 		}
-		return m.allocateFile(f, file)
+		return m.AllocateFile(f, file)
 	}
 	linkSnapshotFiles(tmp, m, shared)
 	if err := createContentFiles(tmp, m, allocate); err != nil {
@@ -417,7 +417,8 @@ func (c *Content) clearChunks(r Range) (lost bool) {
 	return lost
 }
 
-func wrapNoSpace(err error) error {
+// WrapNoSpace makes the error of a full disk wrap ErrNoSpace.
+func WrapNoSpace(err error) error {
 	if IsDiskFull(err) {
 		return DetailedError{Kind: ErrNoSpace, Detail: err}
 	}

@@ -87,11 +87,11 @@ func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 			check(os.WriteFile(filepath.Join(dir, "x"), randomBytes(uint64(10+i), 1<<20), 0o644))
 			root, err := os.OpenRoot(dir)
 			check(err)
-			added, err := destStore.Add(ctx, Source{Root: root, Path: "x", OwnerUID: -1})
+			added, err := addPath(ctx, destStore, root, "x")
 			check(err)
 			check(root.Close())
 			if err == nil {
-				_, err = destStore.Stage(ctx, added.Digest(), filepath.Join(dir, "staged"), -1, -1, ReadWrite)
+				_, err = stageContent(ctx, destStore, added.Digest(), filepath.Join(dir, "staged"), ReadWrite)
 				check(err)
 				destStore.Unpin(added.Digest())
 			}
@@ -131,7 +131,7 @@ func TestFetchDeduplicatesChunksAndFiles(t *testing.T) {
 		t.Error("the store shares the wrong files, want one copy of identical files and separate copies of different files")
 	}
 	destStore.RemoveIfUnpinned(before.Digest())
-	path, err := destStore.Stage(context.Background(), after.Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
+	path, err := stageContent(context.Background(), destStore, after.Digest(), filepath.Join(t.TempDir(), "resume"), ReadWrite)
 	if err != nil {
 		t.Fatal(err)
 	}

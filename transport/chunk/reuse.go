@@ -61,7 +61,7 @@ func (c *Content) recoverWrittenChunks(ctx context.Context, file int) error {
 		k := c.manifest.Chunk(i)
 		at = k.Offset + int64(k.Size)
 	}
-	return forEachParallel(ctx, len(found), func(n int, buf []byte) error {
+	return ForEachParallel(ctx, len(found), func(n int, buf []byte) error {
 		k := c.manifest.Chunk(found[n])
 		if readChunkData(c.root, k, buf[:k.Size]) != nil || c.manifest.version.hashChunk(buf[:k.Size]) != k.Sum {
 			return nil
@@ -120,7 +120,7 @@ func (m *missingChunkIndex) copyMatchingChunks(ctx context.Context, c, from *Con
 		}
 		delete(m.first, key) // one source chunk is enough; a chunk such as all zeros may repeat many times
 	}
-	return forEachParallel(ctx, len(pairs), func(n int, buf []byte) error {
+	return ForEachParallel(ctx, len(pairs), func(n int, buf []byte) error {
 		if c.HasChunk(pairs[n].to) {
 			return nil
 		}

@@ -35,7 +35,7 @@ func TestStagingFilesDetectsAllSilentCorruption(t *testing.T) {
 		s.InMemory = access == Shared
 		copyMissingChunks(t, s, good, m)
 		stage := func() error {
-			_, err := s.Stage(context.Background(), m.Digest(), filepath.Join(t.TempDir(), "in"), -1, -1, access)
+			_, err := stageContent(context.Background(), s, m.Digest(), filepath.Join(t.TempDir(), "in"), access)
 			return err
 		}
 		if err := stage(); err != nil {
@@ -127,7 +127,8 @@ func TestStagingTrustsOnlyTheFetchThatItsCallerWaitedFor(t *testing.T) {
 	good, s := newStore(t, t.TempDir()), newStore(t, t.TempDir())
 	m := addFiles(t, good, "s", map[string][]byte{"a": randomBytes(1, alwaysVerifyMemoryBytes+1)})
 	stage := func(requestedAt time.Time) error {
-		_, err := s.StageFiles(context.Background(), m.Digest(), filepath.Join(t.TempDir(), "in"), StageOptions{UID: -1, GID: -1, Access: Shared, RequestedAt: requestedAt})
+		_, err := stageFiles(context.Background(), s, m.Digest(), filepath.Join(t.TempDir(), "in"),
+			StageOptions{UID: -1, GID: -1, Access: Shared, RequestedAt: requestedAt})
 		return err
 	}
 	beforeFetch := time.Now()

@@ -94,7 +94,7 @@ func (s *Store) LinkSharedCopy(ctx context.Context, c SharedCopy, dst string, wr
 	}
 	f, err := os.OpenFile(dst, os.O_RDWR|os.O_CREATE|os.O_EXCL, filePerm)
 	if err != nil {
-		return wrapNoSpace(err)
+		return WrapNoSpace(err)
 	}
 	// Without the link, for example on another file system, the next caller makes its own copy. The copy
 	// counts toward SharedCopyBytes while it is written.
@@ -109,7 +109,7 @@ func (s *Store) LinkSharedCopy(ctx context.Context, c SharedCopy, dst string, wr
 		_ = os.Remove(shared)
 		_ = os.Remove(dst)
 	}
-	return wrapNoSpace(err)
+	return WrapNoSpace(err)
 }
 
 func (c SharedCopy) isUnchanged(path string) bool {
@@ -163,7 +163,7 @@ func (s *Store) SharedCopyBytes(scope string) (size int64) {
 // AllocateCopy gives out, a new file on the store's disk, the size and the space for a copy of a file of
 // m. It evicts content if necessary. The error wraps ErrNoSpace if the copy does not fit.
 func (s *Store) AllocateCopy(out *os.File, m *Manifest, file int) error {
-	return wrapNoSpace(s.allocateOutsideStore(m.fileDiskUsage(file), func() error { return m.allocateFile(out, file) }))
+	return WrapNoSpace(s.allocateOutsideStore(m.fileDiskUsage(file), func() error { return m.AllocateFile(out, file) }))
 }
 
 // AvailableBytes returns the disk space that new content or copies can use, after eviction.

@@ -19,7 +19,7 @@ type snapshotTest struct {
 }
 
 func newSnapshotTest(t *testing.T, library []byte) *snapshotTest {
-	return &snapshotTest{T: t, client: newTempStore(t), node: newTempStore(t), library: library}
+	return &snapshotTest{T: t, client: newStore(t, t.TempDir()), node: newStore(t, t.TempDir()), library: library}
 }
 
 func (t *snapshotTest) upload(edit string) (m *Manifest, sentChunks int) {
@@ -71,7 +71,7 @@ func TestUploadReplacesADamagedSharedFile(test *testing.T) {
 			if sent > 2 {
 				t.Errorf("the upload sent %d chunks, want at most the edit and the damaged file", sent)
 			}
-			if _, err := t.node.Stage(t.Context(), third.Digest(), filepath.Join(t.TempDir(), "task"), -1, -1, ReadWrite); err != nil {
+			if _, err := stageContent(t.Context(), t.node, third.Digest(), filepath.Join(t.TempDir(), "task"), ReadWrite); err != nil {
 				t.Fatal(err)
 			}
 		})

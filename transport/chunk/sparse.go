@@ -2,14 +2,10 @@ package chunk
 
 import (
 	"errors"
-	"io"
 	"os"
 	"sync"
 	"syscall"
 )
-
-// fileWithFD is an open file on disk, as opposed to a generated pack.
-type fileWithFD interface{ Fd() uintptr }
 
 // zeroChunkHashes returns the hash and checksum of MaxSize zero bytes, so that holes in a file need
 // not be read.
@@ -19,9 +15,19 @@ var zeroChunkHashes = sync.OnceValue(func() chunkHashes {
 })
 
 // isHole reports whether the size bytes of f at offset at are entirely within a hole.
-func isHole(f fileWithFD, at, size int64) bool {
+func isHole(f *os.File, at, size int64) bool {
 	data, err := seekData(f, at)
 	return errors.Is(err, syscall.ENXIO) || err == nil && data >= at+size
+}
+
+// ReadSparse is like f.ReadAt, and does not read a chunk that is a hole.
+func ReadSparse(f *os.File, dst []byte, at int64) error {
+	if len(dst) == MaxSize && isHole(f, at, MaxSize) {
+		clear(dst)
+		return nil
+	}
+	_, err := f.ReadAt(dst, at)
+	return err
 }
 
 // IsZeroChunk reports whether chunk i has the hash of MaxSize zero bytes.
@@ -64,8 +70,8 @@ func (m *Manifest) forEachDataExtent(file int, fn func(at, size int64) error) er
 	return nil
 }
 
-// allocateFile sets the size of f and allocates disk space for everything except the holes.
-func (m *Manifest) allocateFile(f *os.File, file int) error {
+// AllocateFile sets the size of f and allocates disk space for everything except the holes.
+func (m *Manifest) AllocateFile(f *os.File, file int) error {
 	size := m.Entries[file].Size
 	if m.fileDiskUsage(file) == size {
 		return preallocateFile(f, size)
@@ -121,27 +127,4 @@ func (c *Content) punchHole(k Chunk) error {
 		_, err = f.WriteAt(make([]byte, k.Size), k.Offset)
 	}
 	return err
-}
-
-// copySparse copies in to out, leaving a hole for each aligned block of MaxSize zero bytes.
-func copySparse(out *os.File, in io.Reader, buf []byte) error {
-	for at := int64(0); ; {
-		n, err := io.ReadFull(in, buf)
-		if n == MaxSize && computeChecksum(buf[:n]) == zeroChunkHashes().checksum {
-			at += int64(n)
-			continue
-		}
-		if _, err := out.WriteAt(buf[:n], at); err != nil {
-			return err
-		}
-		if at += int64(n); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			if n == 0 { // the file may end with a hole
-				return out.Truncate(at)
-			}
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -29,184 +28,103 @@ const (
 
 // StageOptions selects the files that a task gets, and how the task gets them.
 type StageOptions struct {
-	UID, GID int // see Stage
+	UID, GID int // the owner of the files that are no links; negative leaves the ownership unchanged
 	Access   AccessMode
-	Files    FileSet // all directories in the manifest are created
+	Files    FileSet // the files of the manifest that the task needs
 	// The time at which the caller began to obtain the content. Large content that a fetch has verified
 	// since then is linked without being read again.
 	RequestedAt time.Time
 	// Series names the series that the task follows, if any. See BeginUpdate.
 	Series string
-	// Share, if set, describes the shared copy of a file that must be copied. StageFiles sets the hash.
+	// Share, if set, describes the shared copy of a file that must be copied. Place sets the hash.
 	Share func(file int) SharedCopy
-	// Recycling, if set, supplies files that need no copy. It requires chunk hashes and a nil Files.
-	Recycling *Recycling
 }
 
-// Stage verifies content and atomically places it in the new directory dst for a task. It returns
-// the path of the staged file or directory. Staged entries are owned by uid and gid, except that
-// ReadOnly hard links stay owned by the store. A negative uid leaves ownership unchanged. The error
-// wraps ErrCorrupt if the content does not match its digest.
-func (s *Store) Stage(ctx context.Context, d Digest, dst string, uid, gid int, access AccessMode) (string, error) {
-	return s.StageFiles(ctx, d, dst, StageOptions{UID: uid, GID: gid, Access: access, RequestedAt: time.Now()})
-}
-
-// StageFiles is like Stage with more options. The content may be incomplete if it has the selected files.
-func (s *Store) StageFiles(ctx context.Context, d Digest, dst string, o StageOptions) (string, error) {
-	tmp := dst + ".staging"
-	if err := errors.Join(os.RemoveAll(tmp), os.RemoveAll(dst)); err != nil {
-		return "", fmt.Errorf("stage %s: %w", d, err)
-	}
+// Stage opens content and calls stage, which creates a task's files. The content may be incomplete if it has the
+// selected files. The error wraps ErrCorrupt if the content does not match its digest.
+func (s *Store) Stage(ctx context.Context, d Digest, o StageOptions, stage func(*Content, *Stager) error) error {
 	c, err := s.Open(d)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer c.Close()
 	cannotWrite := o.UID > 0 && o.UID != os.Geteuid()
-	st := &stageOperation{StageOptions: o, content: c, dir: tmp, linked: make([]bool, len(c.manifest.Entries))}
-	st.link = o.Access == Protected || o.Access == ReadOnly && cannotWrite
+	st := &Stager{StageOptions: o, content: c, link: o.Access == Protected || o.Access == ReadOnly && cannotWrite}
 	start := time.Now()
 	size := c.manifest.SizeOf(o.Files)
 	st.trustSince = start.Add(-s.stagingTrustPeriod(size))
 	if size > alwaysVerifyMemoryBytes && o.RequestedAt.Before(st.trustSince) {
 		st.trustSince = o.RequestedAt
 	}
-	if err = st.stageAll(ctx); err == nil {
-		err = os.Rename(tmp, dst)
+	if err = ErrNotFound; c.MissingChunksOf(o.Files) == nil {
+		err = stage(c, st)
 	}
-	if errors.Is(err, ErrNotFound) { // a concurrent reader found the corruption
+	if errors.Is(err, ErrNotFound) { // a concurrent reader can have found the corruption
 		err = fmt.Errorf("%w: some chunks are missing", ErrCorrupt)
 	}
 	if errors.Is(err, ErrCorrupt) {
 		_ = s.verifyContent(ctx, d, start) // find all damage, so that one fetch repairs the content
 	}
 	if err != nil {
-		return "", errors.Join(fmt.Errorf("stage %s: %w", d, wrapNoSpace(err)), os.RemoveAll(tmp))
+		return fmt.Errorf("stage %s: %w", d, WrapNoSpace(err))
 	}
-	return filepath.Join(dst, c.manifest.Name()), nil
+	return nil
 }
 
-// stageOperation is the state of one call to StageFiles.
-type stageOperation struct {
+// A Stager gives a task whole files of one content. It is safe for concurrent use.
+type Stager struct {
 	StageOptions
 	content *Content
-	dir     string
 	link    bool
-	linked  []bool // hard-linked files that keep their mode and owner
 	// An unmodified file that was verified after this time is linked without being read.
 	trustSince time.Time
 }
 
-// stageAll creates all entries so that only the agent can access them. It then sets the final modes
-// and owners, innermost first.
-func (o *stageOperation) stageAll(ctx context.Context) error {
-	if o.content.MissingChunksOf(o.Files) != nil {
-		return fmt.Errorf("%w: some chunks are missing", ErrCorrupt)
-	}
-	if err := os.Mkdir(o.dir, 0o700); err != nil {
-		return err
-	}
-	if _, packed := o.content.manifest.packedFileCount(); packed {
-		recycled := o.Recycling.takePacks(o.content.manifest, o.dir)
-		need := o.content.manifest.SizeOf(o.Files)
-		for file := range recycled {
-			need -= o.content.manifest.Entries[file].Size
-		}
-		ensureSpace := func() error { return nil }
-		if err := o.content.store.allocateOutsideStore(need, ensureSpace); err != nil {
-			return err
-		}
-		if err := o.content.extractPacks(ctx, o.dir, o.StageOptions, recycled, nil); err != nil {
-			return err
-		}
-		return o.setModeAndOwner(o.dir, 0o755)
-	}
-	entries := o.content.manifest.Entries
-	recycled := make([]bool, len(entries))
-	for i, e := range entries {
-		if !e.Dir {
-			recycled[i] = o.Recycling.takeFile(o.content.manifest, i, o.entryPath(i))
-			continue
-		}
-		if err := os.Mkdir(o.entryPath(i), 0o700); err != nil {
-			return err
-		}
-	}
-	if err := o.Recycling.removeRest(); err != nil {
-		return err
-	}
-	// Links only verify their files, one file at a time on all cores.
-	isLargeCopy := func(file int) bool { return !o.link && o.Access != Shared && o.content.manifest.isLargeFile(file) }
-	err := o.content.manifest.forEachFile(ctx, isLargeCopy, func(file int) error {
-		if !o.Files.Contains(file) || recycled[file] {
-			return nil
-		}
-		if err := o.stageFile(ctx, file); err != nil {
-			return fmt.Errorf("%s: %w", entries[file].Path, err)
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	top := fs.FileMode(0o755)
-	for i := len(entries) - 1; i >= 0; i-- {
-		if !entries[i].Dir && !o.Files.Contains(i) {
-			continue
-		}
-		if o.linked[i] {
-			if entries[i].Mode&0o004 == 0 {
-				top = 0o700 // the link makes a private file world-readable, so keep other users out
-			}
-			continue
-		}
-		if err := o.setModeAndOwner(o.entryPath(i), entries[i].Mode); err != nil {
-			return err
-		}
-	}
-	return o.setModeAndOwner(o.dir, top)
-}
-
-func (o *stageOperation) entryPath(i int) string {
-	return filepath.Join(o.dir, filepath.FromSlash(o.content.manifest.Entries[i].Path))
-}
-
-func (o *stageOperation) setModeAndOwner(path string, mode fs.FileMode) error {
-	if err := os.Chmod(path, mode); err != nil || o.UID < 0 {
-		return err
-	}
-	return os.Lchown(path, o.UID, o.GID)
-}
-
-// stageFile verifies and stages the file of entry i.
-func (o *stageOperation) stageFile(ctx context.Context, i int) error {
+// Place verifies a file and creates it at dst. If isLinked is true, others use the same file, so the caller must not
+// change its attributes. modified is the file's modification time, or zero.
+func (o *Stager) Place(ctx context.Context, file int, dst string, modified time.Time) (isLinked bool, err error) {
 	c := o.content
-	isShared := o.Access == Shared
-	if o.link || isShared {
-		if err := c.verifyFile(ctx, i, o.trustSince); err != nil {
-			return err
+	if o.link || o.Access == Shared {
+		if err := c.verifyFile(ctx, file, o.trustSince); err != nil {
+			return false, err
 		}
-		if isShared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(i)), o.entryPath(i)) == nil || o.link && o.tryHardLink(i) {
-			return nil
-		}
+	}
+	if o.Access == Shared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(file)), dst) == nil {
+		c.setModified(file, modified)
+		return false, nil
+	}
+	if o.link && o.tryHardLink(file, dst, modified) {
+		return true, nil
 	}
 	if o.Share != nil && c.manifest.HasChunkHashes() {
-		shared := o.Share(i)
-		shared.Sum = c.manifest.FileSum(i)
-		o.linked[i] = true
-		return c.store.LinkSharedCopy(ctx, shared, o.entryPath(i), func(out *os.File) error { return o.copyFile(ctx, i, out) })
+		shared := o.Share(file)
+		shared.Sum = c.manifest.FileSum(file)
+		if !modified.IsZero() {
+			shared.Modified = modified
+		}
+		return true, c.store.LinkSharedCopy(ctx, shared, dst, func(out *os.File) error { return o.copyFile(ctx, file, out) })
 	}
-	out, err := os.OpenFile(o.entryPath(i), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	out, err := os.OpenFile(dst, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return err
+		return false, err
 	}
-	return errors.Join(o.copyFile(ctx, i, out), out.Close())
+	return false, errors.Join(o.copyFile(ctx, file, out), out.Close())
+}
+
+// setModified sets the time of a verified file, and keeps the verification unless a write could keep that time.
+func (c *Content) setModified(file int, modified time.Time) {
+	last := c.store.lastVerification(c.object, file)
+	last.modified = modified
+	isSettled := time.Since(modified) > mtimeGranularity
+	if !modified.IsZero() && c.root.Chtimes(dataFileName(file), time.Time{}, last.modified) == nil && isSettled {
+		c.store.recordVerification(c.object, file, len(c.manifest.Entries), last)
+	}
 }
 
 // tryHardLink stages entry i as a read-only hard link to the store's file and reports success. All
 // links to a file share one mode, so linking fails if other content has already staged the file
-// with a different mode.
-func (o *stageOperation) tryHardLink(i int) bool {
+// with a different mode. The first link also sets the time, so a small file with another time is copied.
+func (o *Stager) tryHardLink(i int, dst string, modified time.Time) bool {
 	c := o.content
 	info, err := c.root.Stat(dataFileName(i))
 	if err != nil {
@@ -214,6 +132,11 @@ func (o *stageOperation) tryHardLink(i int) bool {
 	}
 	mode := 0o444 | o.content.manifest.Entries[i].Mode&0o111
 	if uid, ok := fileOwner(info); !ok || uid == o.UID && o.Access != Protected || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
+		return false
+	}
+	if info.Mode().Perm() == filePerm {
+		c.setModified(i, modified)
+	} else if !modified.IsZero() && !modified.Equal(info.ModTime()) && info.Size() < MaxSize {
 		return false
 	}
 	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i), o.Series) {
@@ -224,16 +147,12 @@ func (o *stageOperation) tryHardLink(i int) bool {
 		return false
 	}
 	defer dir.Close()
-	if linkToPath(dir, dataFileName(i), o.entryPath(i)) != nil {
-		return false
-	}
-	o.linked[i] = true
-	return true
+	return linkToPath(dir, dataFileName(i), dst) == nil
 }
 
 // copyFile copies the file of entry i to out, using a reflink where the file system supports
 // reflinks.
-func (o *stageOperation) copyFile(ctx context.Context, i int, out *os.File) error {
+func (o *Stager) copyFile(ctx context.Context, i int, out *os.File) error {
 	c := o.content
 	if in, err := c.root.Open(dataFileName(i)); err == nil {
 		err = cloneFile(out, in)

@@ -3,10 +3,12 @@ package chunk
 import (
 	"bytes"
 	"context"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 func newStore(t testing.TB, dir string) *Store {
@@ -44,11 +46,64 @@ func addFiles(t testing.TB, s *Store, name string, files map[string][]byte) *Man
 		t.Fatal(err)
 	}
 	defer root.Close()
-	m, err := s.Add(context.Background(), Source{Root: root, Path: name, OwnerUID: -1})
+	m, err := addPath(context.Background(), s, root, name)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return m
+}
+
+// addPath adds the file or directory name of root to the store. Each file is one entry of the manifest.
+func addPath(ctx context.Context, s *Store, root *os.Root, name string) (*Manifest, error) {
+	src := TreeSource{Name: name, Root: root, OwnerUID: -1}
+	err := fs.WalkDir(root.FS(), name, func(path string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return err
+		}
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+		src.Files = append(src.Files, TreeFile{Path: "." + path[len(name):], Mode: info.Mode(), Size: info.Size(), SourcePath: path})
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s.AddTree(ctx, src)
+}
+
+// stageContent is like stageFiles for the user of the test.
+func stageContent(ctx context.Context, s *Store, d Digest, dir string, access AccessMode) (string, error) {
+	return stageFiles(ctx, s, d, dir, StageOptions{UID: -1, GID: -1, Access: access})
+}
+
+// stageFiles replaces dir with a directory that has the files of a manifest, and returns the path of the content.
+func stageFiles(ctx context.Context, s *Store, d Digest, dir string, o StageOptions) (staged string, err error) {
+	if err := os.RemoveAll(dir); err != nil {
+		return "", err
+	}
+	err = s.Stage(ctx, d, o, func(c *Content, stager *Stager) error {
+		staged = filepath.Join(dir, c.manifest.Name())
+		for file, e := range c.manifest.Entries {
+			if e.Dir {
+				continue
+			}
+			dst := filepath.Join(dir, e.Path)
+			if err := os.MkdirAll(filepath.Dir(dst), 0o755); err != nil {
+				return err
+			}
+			isLinked, err := stager.Place(ctx, file, dst, time.Time{})
+			if err == nil && !isLinked {
+				err = os.Chmod(dst, e.Mode)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return staged, err
 }
 
 // TestContentRoundTripsWithChunksOutOfOrder adds content, copies its chunks to a second store out
@@ -89,7 +144,7 @@ func TestContentRoundTripsWithChunksOutOfOrder(t *testing.T) {
 	if err := to.Close(); err != nil {
 		t.Fatal(err)
 	}
-	path, err := destStore.Stage(ctx, m.Digest(), filepath.Join(t.TempDir(), "resume"), -1, -1, ReadWrite)
+	path, err := stageContent(ctx, destStore, m.Digest(), filepath.Join(t.TempDir(), "resume"), ReadWrite)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -34,7 +34,7 @@ func startReadahead(f *os.File, at, size int64) {
 }
 
 // seekData returns the offset of the first data at or after at.
-func seekData(f fileWithFD, at int64) (int64, error) {
+func seekData(f *os.File, at int64) (int64, error) {
 	return unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
 }
 

@@ -16,7 +16,7 @@ func syncFileSystem(*os.Root) error                   { return errors.ErrUnsuppo
 func cloneFile(_, _ *os.File) error                   { return errors.ErrUnsupported }
 func startWriteback(*os.File, int64, int64)           {}
 func startReadahead(*os.File, int64, int64)           {}
-func seekData(fileWithFD, int64) (int64, error)       { return 0, errors.ErrUnsupported }
+func seekData(*os.File, int64) (int64, error)         { return 0, errors.ErrUnsupported }
 func allocateRange(*os.File, int64, int64) error      { return errors.ErrUnsupported }
 func punchHole(*os.File, int64, int64) error          { return errors.ErrUnsupported }
 func tmpfsFreeBytes(*os.File) (int64, bool)           { return 0, false }

@@ -11,10 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const (
-	openDirFlag     = unix.O_DIRECTORY
-	openForSyncFlag = os.O_RDONLY
-)
+const openForSyncFlag = os.O_RDONLY
 
 // openRenamableRoot opens a directory that may be renamed while it is open.
 func openRenamableRoot(dir string) (*os.Root, error) { return os.OpenRoot(dir) }
@@ -31,9 +28,6 @@ func HasOtherLinks(info fs.FileInfo) bool { return info.Sys().(*syscall.Stat_t).
 
 // IsDiskFull reports whether err means that the disk or the user's quota is full.
 func IsDiskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
-
-// listedPerm returns the permissions to record for the local file or directory at path.
-func listedPerm(_ string, info fs.FileInfo) fs.FileMode { return info.Mode().Perm() }
 
 // diskSpace returns the free and total bytes of the store's file system.
 func (s *Store) diskSpace() (free, all int64) {

@@ -17,7 +17,7 @@ type pendingUpdate struct {
 
 // BeginUpdate announces that d is the next version of a series, such as the weights of a service. Until
 // release is called, a handle from OpenFilesForWrite overwrites the files of an unused earlier version,
-// and syncs nothing. StageFiles accepts the result, but Has reports false until Sync or release returns.
+// and syncs nothing. Stage accepts the result, but Has reports false until Sync or release returns.
 func (s *Store) BeginUpdate(d Digest, series string) (release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -55,7 +55,8 @@ func (t *updateTest) receive(data []byte) stagedVersion {
 
 func (t *updateTest) stage(d Digest, series string) string {
 	t.Helper()
-	dir, err := t.store.StageFiles(t.Context(), d, filepath.Join(t.TempDir(), "staged"), StageOptions{UID: -1, Access: Protected, Series: series})
+	dir, err := stageFiles(t.Context(), t.store, d, filepath.Join(t.TempDir(), "staged"),
+		StageOptions{UID: -1, Access: Protected, Series: series})
 	t.must(err)
 	return filepath.Join(dir, "model")
 }
@@ -87,7 +88,7 @@ func TestRestartedStoreKeepsOnlyIntactChunksOfUpdate(test *testing.T) {
 		}
 		restarted := newStore(t, t.store.dir)
 		t.must(restarted.Sync(t.Context(), v.digest))
-		_, err := restarted.Stage(t.Context(), v.digest, filepath.Join(t.TempDir(), "staged"), -1, -1, Protected)
+		_, err := stageContent(t.Context(), restarted, v.digest, filepath.Join(t.TempDir(), "staged"), Protected)
 		if restarted.Has(v.digest) != isIntact || (err == nil) != isIntact {
 			t.Errorf("intact = %t: Has() = %t, and Stage() = %v", isIntact, restarted.Has(v.digest), err)
 		}

@@ -55,7 +55,7 @@ func (s *Store) HasProof(d Digest, uploader string) bool {
 
 func (c *Content) recordProof(uploader string) error {
 	if err := c.writeUploadRecord(proofPrefix, uploader, nil); err != nil {
-		return fmt.Errorf("record the upload of %s: %w", c.object.digest, wrapNoSpace(err))
+		return fmt.Errorf("record the upload of %s: %w", c.object.digest, WrapNoSpace(err))
 	}
 	_ = c.root.Remove(uploadRecordName(sentPrefix, uploader))
 	return nil

@@ -3,7 +3,6 @@ package chunk
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -148,7 +147,7 @@ func (c *Content) readAndVerifyFile(ctx context.Context, file int, out *os.File)
 // after a corrupt or missing chunk.
 func (c *Content) readAndVerifyChunks(ctx context.Context, r Range, out *os.File) error {
 	var corrupt, missing atomic.Pointer[error]
-	err := forEachParallel(ctx, r.To-r.From, func(i int, buf []byte) error {
+	err := ForEachParallel(ctx, r.To-r.From, func(i int, buf []byte) error {
 		raw, err := c.ReadChunk(r.From+i, buf)
 		switch {
 		case errors.Is(err, ErrCorrupt):
@@ -158,7 +157,7 @@ func (c *Content) readAndVerifyChunks(ctx context.Context, r Range, out *os.File
 			missing.Store(new(err))
 			return nil
 		case err == nil && out != nil && !c.manifest.IsZeroChunk(r.From+i):
-			_, err = out.WriteAt(raw, c.manifest.Chunk(r.From+i).Offset)
+			err = WriteWithHoles(out, raw, c.manifest.Chunk(r.From+i).Offset)
 		}
 		return err
 	})
@@ -206,18 +205,15 @@ func (c *Content) verifyV1File(ctx context.Context, file int, out *os.File) erro
 		return err
 	}
 	defer f.Close()
-	h := sha256.New()
-	to := io.Writer(h)
+	data := io.Reader(&contextReader{ctx, f})
 	if out != nil {
-		to = io.MultiWriter(h, out)
+		data = io.TeeReader(data, out)
 	}
-	if _, err := io.Copy(to, &contextReader{ctx, f}); err != nil {
-		return wrapIOErrorAsCorrupt(err)
+	matches, err := c.manifest.MatchesV1File(file, data)
+	if err == nil && !matches {
+		err = ErrCorrupt
 	}
-	if [sha256.Size]byte(h.Sum(nil)) != c.manifest.Entries[file].sum {
-		return ErrCorrupt
-	}
-	return nil
+	return wrapIOErrorAsCorrupt(err)
 }
 
 func (s *Store) isVerifiedSince(o *contentRecord, file int, modified, since time.Time) bool {

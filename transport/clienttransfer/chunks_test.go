@@ -1,7 +1,6 @@
 package clienttransfer_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -17,8 +16,10 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/test/harness/dirgen"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 // fakeAgent is a fake agent that serves content transfers from its own store.
@@ -39,7 +40,9 @@ func (n *fakeAgent) SendContent(stream grpc.BidiStreamingServer[pb.SendContentIn
 	if err != nil {
 		return err
 	}
-	return stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_Whole{Whole: &pb.ContentStat{Name: m.Name(), SizeBytes: m.TotalSize(), Files: int32(m.NumFiles())}}})
+	files, bytes := dirtree.Measure(m)
+	stat := &pb.ContentStat{Name: m.Name(), SizeBytes: bytes, Files: int32(files)}
+	return stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_Whole{Whole: stat}})
 }
 
 func (n *fakeAgent) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStreamingServer[pb.ContentPart]) error {
@@ -111,11 +114,11 @@ func createModelFiles(t *testing.T, mib int) (dir string, out *chunk.LocalFiles)
 
 func hashModelFiles(t *testing.T, dir string) *chunk.LocalFiles {
 	t.Helper()
-	list, err := chunk.ListTree(t.Context(), filepath.Join(dir, "model"), "model", nil)
+	list, err := clienttransfer.ListPush(t.Context(), filepath.Join(dir, "model"), "model", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := chunk.HashListing(t.Context(), list, nil)
+	out, err := list.Hash(t.Context(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,11 +158,12 @@ func TestInterruptedPushResumesWithoutCorruptingData(t *testing.T) {
 	if err != nil || stat.Name != "model" || stat.SizeBytes != 12<<20 || stat.Files != 13 {
 		t.Fatalf("the resumed SendContent() = %v, %v, want \"model\" with 12 MiB in 13 files", stat, err)
 	}
-	if got := n.received.Load(); got == 0 || got > 8 {
-		t.Errorf("the resumed push sent %d chunks, want 1 to 8 because 4 of 12 were stored", got)
+	if got := n.received.Load(); got == 0 || got > 10 {
+		t.Errorf("the resumed push sent %d chunks, want 1 to 10 because 4 of 14 were stored", got)
 	}
-	if last.Bytes != 12<<20 || last.Total != last.Bytes || last.Moved != n.received.Load()<<20 || last.Wire > last.Moved {
-		t.Errorf("last progress report = %+v, want 12 MiB complete and Moved equal to the chunks sent", last)
+	unmoved := n.received.Load()<<20 - last.Moved // the two chunks of the index are short
+	if last.Bytes != out.Manifest().TotalSize() || last.Total != last.Bytes || unmoved < 0 || unmoved > 2<<20 || last.Wire > last.Moved {
+		t.Errorf("last progress report = %+v, want all bytes complete and Moved equal to the chunks sent", last)
 	}
 	n.received.Store(0)
 	if _, err := pushContent(t, api, out, nil); err != nil || n.received.Load() != 0 {
@@ -167,28 +171,18 @@ func TestInterruptedPushResumesWithoutCorruptingData(t *testing.T) {
 	}
 	back := newStore(t, t.TempDir())
 	d := out.Manifest().Digest()
-	m, err := clienttransfer.FetchToStore(t.Context(), d, back, func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+	if err := clienttransfer.FetchToStore(t.Context(), d, back, readFrom(api, d)); err != nil {
+		t.Fatalf("FetchToStore() failed: %v", err)
+	}
+	staged := must(dirtree.Stage(t.Context(), back, d, filepath.Join(t.TempDir(), "out"), dirtree.StageOptions{UID: -1}))
+	if err := dirgen.Compare(must(dirgen.Read(staged)), must(dirgen.Read(filepath.Join(dir, "model")))); err != nil {
+		t.Error(err)
+	}
+}
+
+func readFrom(api pb.AgentServiceClient, d chunk.Digest) clienttransfer.OpenStreamFunc {
+	return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return api.ReadContent(ctx, &pb.ReadContentRequest{ManifestSha256: d[:], Manifest: manifest, Chunks: chunks})
-	}, nil)
-	if err != nil || m.Digest() != d {
-		t.Fatalf("FetchToStore() = %v, %v, want the pushed manifest", m, err)
-	}
-	into := filepath.Join(t.TempDir(), "out")
-	if err := back.MoveOut(d, into); err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range m.Entries {
-		if e.Dir {
-			continue
-		}
-		want, err1 := os.ReadFile(filepath.Join(dir, e.Path))
-		got, err2 := os.ReadFile(filepath.Join(into, e.Path))
-		if err1 != nil || err2 != nil || !bytes.Equal(got, want) {
-			t.Errorf("the pulled file %s differs from the original (error %v), want identical content", e.Path, errors.Join(err1, err2))
-		}
-	}
-	if back.Has(d) {
-		t.Error("Has() = true after MoveOut(), want false")
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 const directModelMiB = 24
@@ -89,22 +90,19 @@ func (n *directNode) openOffer(ctx context.Context, d chunk.Digest) grpc.ServerS
 }
 
 // checkPull pulls d to dest/model and verifies the files.
-func (n *directNode) checkPull(t *testing.T, d chunk.Digest, dest string, update bool) {
+func (n *directNode) checkPull(t *testing.T, d chunk.Digest, dest string) {
 	t.Helper()
-	err := clienttransfer.Pull(t.Context(), clienttransfer.PullRequest{
-		Digest: d, DestDir: dest, Name: "model", Update: update, Creds: n.user, OnCompared: func(int64) {},
-		OpenOffer: func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-			return n.openOffer(ctx, d), nil
-		},
-		OpenStream: func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-			return n.api.ReadContent(ctx, &pb.ReadContentRequest{ManifestSha256: d[:], Manifest: manifest, Chunks: chunks})
-		},
-	})
+	source := clienttransfer.Source{Read: readFrom(n.api, d), Creds: n.user}
+	source.Offer = func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+		return n.openOffer(ctx, d), nil
+	}
+	tree := must(dirtree.Read(must(clienttransfer.OpenRemote(t.Context(), d[:], source))))
+	err := clienttransfer.Pull(t.Context(), tree, filepath.Join(dest, "model"), clienttransfer.PullOptions{})
 	if err != nil {
 		t.Fatalf("Pull() returned %v, want success", err)
 	}
-	if got := hashModelFiles(t, dest).Manifest().Digest(); got != d {
-		t.Errorf("the pulled files have the digest %s, want %s", got, d)
+	if got, want := dirtree.FilesSum(hashModelFiles(t, dest).Manifest()), dirtree.FilesSum(must(n.store.Manifest(d))); got != want {
+		t.Errorf("the pulled files have the sum %s, want %s", got, want)
 	}
 }
 
@@ -171,14 +169,14 @@ func TestTransfersSurviveFaultsOfDirectConnections(t *testing.T) {
 			}
 			network.bytes.Store(0)
 			dest := t.TempDir()
-			n.checkPull(t, d, dest, false)
-			// An update fetches a subset, whose chunk numbers differ from those of the node.
+			n.checkPull(t, d, dest)
+			// An update fetches only some chunks.
 			for _, layer := range must(filepath.Glob(filepath.Join(dest, "model", "layer-0[1-7]"))) {
 				if err := os.RemoveAll(layer); err != nil {
 					t.Fatal(err)
 				}
 			}
-			n.checkPull(t, d, dest, true)
+			n.checkPull(t, d, dest)
 		})
 	}
 }

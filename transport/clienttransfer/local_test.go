@@ -1,13 +1,10 @@
 package clienttransfer
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
-
-	"llmos/transport/chunk"
 )
 
 // TestHuggingFaceSnapshotIsNamedAfterArtifact checks that a snapshot directory from the Hugging
@@ -29,11 +26,8 @@ func TestHuggingFaceSnapshotIsNamedAfterArtifact(t *testing.T) {
 // TestPullErrorExplainsFullDisk checks that the error for a full disk names the destination and
 // ends with a hint.
 func TestPullErrorExplainsFullDisk(t *testing.T) {
-	o := PullRequest{DestDir: "/models", Name: "llama"}
-	for _, err := range []error{fmt.Errorf("begin 0123: %w", chunk.ErrNoSpace), &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}} {
-		const want = "cannot write /models/llama: not enough disk space (hint: free disk space and run the command again; the existing files are unchanged)"
-		if got := wrapPullError(o, err); got.Error() != want {
-			t.Errorf("wrapPullError(%v) = %v, want %s", err, got, want)
-		}
+	const want = "cannot write /models/llama: not enough disk space (hint: free disk space and run the command again)"
+	if got := wrapPullError("/models/llama", &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}); got.Error() != want {
+		t.Errorf("wrapPullError() = %v, want %s", got, want)
 	}
 }

@@ -3,201 +3,167 @@ package clienttransfer
 import (
 	"context"
 	"errors"
-	"io"
-	"slices"
-	"sync/atomic"
-
-	"google.golang.org/grpc"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"syscall"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
-// ServeContent serves a ReadContentRequest from store. It sends the manifest, the file fingerprints
-// and the chunks, each only if requested. If chunks are corrupt or missing, ServeContent sends all
-// intact chunks before it returns the error, so that another node needs to supply only the rest.
-func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRequest, send func(*pb.ContentPart) error) error {
-	c, err := openRequested(store, req)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	m := c.Manifest()
-	if err := sendDescription(m, req, send); err != nil {
-		return err
-	}
-	wanted := rangesFromProto(m, req.GetChunks())
-	var damage atomic.Pointer[error]
-	read := func(i int, dst []byte) ([]byte, error) {
-		raw, err := c.ReadChunk(i, dst)
-		if errors.Is(err, chunk.ErrCorrupt) || errors.Is(err, chunk.ErrNotFound) {
-			damage.CompareAndSwap(nil, new(err))
-			return dst, errSkipChunk
-		}
-		return raw, err
-	}
-	err = sendChunks(ctx, m, wanted, read, newProgressTracker(m, wanted, nil), func(k *pb.ContentChunk) error {
-		return send(&pb.ContentPart{Part: &pb.ContentPart_Chunk{Chunk: k}})
+// This file makes a local file or directory equal to a tree. Only the differences are fetched, and existing files are
+// replaced after the download is complete.
+//
+// An existing directory is never renamed or replaced, because it may be a shell's working directory or contain mount
+// points. If the directory is given as a symbolic link, the link is resolved once.
+
+// PullOptions configures Pull.
+type PullOptions struct {
+	Delete     bool // remove the local files that the tree lacks
+	OnProgress func(Progress)
+	OnCompared func(bytes int64) // called with the number of local bytes newly compared
+}
+
+// Pull creates or updates dest. The contents of the tree must be of type *Remote.
+func Pull(ctx context.Context, t *dirtree.Tree, dest string, o PullOptions) error {
+	t = t.Select(func(e *dirtree.Entry) bool {
+		return e.Mode&dirtree.ModeDeleted == 0 && !dirtree.IsTemporaryName(e.Path)
 	})
-	if found := damage.Load(); found != nil && err == nil {
-		return *found
+	for i := range t.Entries { // an opaque directory would delete local files
+		t.Entries[i].Xattrs = ""
 	}
-	return err
+	if err := errors.Join(dirtree.CheckLocalName(filepath.Base(dest)), t.CheckLocalNames()); err != nil {
+		return wrapPullError(dest, err)
+	}
+	if resolved, err := filepath.EvalSymlinks(dest); t.IsDir() && err == nil && isRealDir(resolved) {
+		dest = resolved
+	}
+	p := &pull{PullOptions: o, tree: t, dest: dest}
+	if t.IsDir() && isRealDir(dest) { // download inside dest, which can be a mount point
+		return wrapPullError(dest, dirtree.WithWritableDir(dest, func() error { return p.run(ctx, dest) }))
+	}
+	if err := os.MkdirAll(filepath.Dir(dest), 0o755); err != nil {
+		return wrapPullError(dest, err)
+	}
+	return wrapPullError(dest, p.run(ctx, filepath.Dir(dest)))
 }
 
-func openRequested(store *chunk.Store, req *pb.ReadContentRequest) (*chunk.Content, error) {
-	d, err := chunk.DigestFromBytes(req.GetManifestSha256())
+// isRealDir reports whether path is a directory and not a symbolic link to one.
+func isRealDir(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.IsDir()
+}
+
+// pull is the state of one call to Pull.
+type pull struct {
+	PullOptions
+	tree *dirtree.Tree
+	dest string
+}
+
+func (p *pull) localPath(e *dirtree.Entry) string {
+	return filepath.Join(p.dest, filepath.FromSlash(e.Path))
+}
+
+// downloadDirName returns the name of the hidden directory for a destination with the given base name. It differs from
+// the temporary names of all entries, because their names have no slash.
+func downloadDirName(dest string) string { return dirtree.TemporaryName(dest + "/download") }
+
+// run downloads the differences to a directory in parent, and applies them.
+func (p *pull) run(ctx context.Context, parent string) error {
+	existing, err := p.inspectDest()
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid content digest: %w", err)
+		return err
 	}
-	return store.Open(d)
+	d := newDownload(p, filepath.Join(parent, downloadDirName(filepath.Base(p.dest))), existing)
+	defer d.removeIfEmpty()
+	if err := d.run(ctx); err != nil {
+		return err
+	}
+	o := dirtree.ExtractOptions{Update: true, Delete: p.Delete, IsCurrent: d.isCurrent, Place: d.place, OnRead: d.release}
+	if parent == p.dest || !p.tree.IsDir() {
+		err = p.tree.Extract(ctx, p.dest, o)
+	} else {
+		err = p.extractNewDir(ctx, o)
+	}
+	if err != nil {
+		return err
+	}
+	return removeall.Writable(d.dir)
 }
 
-// sendDescription sends the manifest and the file fingerprints, each only if requested.
-func sendDescription(m *chunk.Manifest, req *pb.ReadContentRequest, send func(*pb.ContentPart) error) error {
-	if req.GetManifest() {
-		for piece := range slices.Chunk(m.Encode(), manifestPieceBytes) {
-			if err := send(&pb.ContentPart{Part: &pb.ContentPart_Manifest{Manifest: piece}}); err != nil {
-				return err
+// extractNewDir makes the directory appear only after it is complete.
+func (p *pull) extractNewDir(ctx context.Context, o dirtree.ExtractOptions) error {
+	incomplete := filepath.Join(filepath.Dir(p.dest), dirtree.TemporaryName(filepath.Base(p.dest)+"/"))
+	if err := removeall.Writable(incomplete); err != nil {
+		return err
+	}
+	err := p.tree.Extract(ctx, incomplete, o)
+	if info, statErr := os.Lstat(p.dest); err == nil && statErr == nil && !info.IsDir() {
+		err = os.Remove(p.dest)
+	}
+	if err == nil {
+		err = os.Rename(incomplete, p.dest)
+	}
+	return errors.Join(err, removeall.Writable(incomplete))
+}
+
+// inspectDest describes the local file at the path of each entry. An element is nil if the file is missing or is
+// reachable only through a symbolic link. The error tells that a file would replace a directory that may not be deleted.
+func (p *pull) inspectDest() ([]fs.FileInfo, error) {
+	existing := make([]fs.FileInfo, len(p.tree.Entries))
+	realDirs := map[string]bool{}
+	for i := range p.tree.Entries {
+		e := &p.tree.Entries[i]
+		if i > 0 && !realDirs[path.Dir(e.Path)] {
+			continue
+		}
+		info, err := os.Lstat(p.localPath(e))
+		switch {
+		case err != nil:
+		case !info.IsDir():
+			existing[i] = info
+		case e.Mode.IsDir():
+			realDirs[e.Path] = true
+		default:
+			if err := p.checkDirReplaceable(p.localPath(e)); err != nil {
+				return nil, err
 			}
 		}
 	}
-	if req.GetFiles() {
-		return sendFingerprints(m, send)
+	return existing, nil
+}
+
+// checkDirReplaceable returns an error unless a file or symbolic link may replace the directory dir.
+func (p *pull) checkDirReplaceable(dir string) error {
+	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a directory, but the artifact has a file with the same name", dir)
+	if dir == filepath.Clean(p.dest) {
+		return conflict.Hint("move the directory, or pull into another directory")
+	}
+	if entries, err := os.ReadDir(dir); !p.Delete && (err != nil || len(entries) > 0) {
+		return conflict.Hint("move the directory, or add --delete")
 	}
 	return nil
 }
 
-// OpenStreamFunc opens a read stream for content that the function has already identified. The
-// arguments select the manifest, chunk ranges or both.
-type OpenStreamFunc func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error)
-
-// OpenOfferFunc sends a ReadContentRequest with direct for content that the function has already identified.
-type OpenOfferFunc func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error)
-
-// FetchToStore downloads the parts of content d that store lacks and returns the manifest. On
-// success, the content is complete and pinned once for the caller.
-func FetchToStore(ctx context.Context, d chunk.Digest, store *chunk.Store, read OpenStreamFunc, onProgress func(Progress)) (*chunk.Manifest, error) {
-	r := &PullRequest{Digest: d, OpenStream: read, OnProgress: onProgress}
-	return r.fetchAll(ctx, store)
-}
-
-// fetchAll implements FetchToStore.
-func (r *PullRequest) fetchAll(ctx context.Context, store *chunk.Store) (*chunk.Manifest, error) {
-	m, err := store.Manifest(r.Digest)
-	if err != nil {
-		m, err = FetchManifest(ctx, r.Digest, r.OpenStream)
+// wrapPullError converts name, out-of-space and permission errors into faults that name the destination.
+// Other errors are returned unchanged.
+func wrapPullError(dest string, err error) error {
+	if name, ok := errors.AsType[*dirtree.LocalNameError](err); ok {
+		return invalidArgumentError("cannot write %s: %w", dest, name).
+			Hint("pull the artifact on Linux, or rename the file and push the artifact again; the existing files are unchanged")
 	}
-	if err != nil {
-		return nil, err
+	if chunk.IsDiskFull(err) {
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "cannot write %s: %w", dest, chunk.ErrNoSpace).
+			Hint("free disk space and run the command again")
 	}
-	return m, r.fetchSubset(ctx, m, nil, store)
-}
-
-// fetchSubset downloads the content described by part into store and pins the content. indexes maps
-// each chunk of part to its index in the full content. A nil indexes means that part is the full
-// content.
-func (r *PullRequest) fetchSubset(ctx context.Context, part *chunk.Manifest, indexes []int32, store *chunk.Store) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	c, err := store.OpenForWrite(ctx, part)
-	if err != nil {
-		return err
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+		return invalidArgumentError("cannot write %s: %w", dest, err).Hint("choose a directory that you can write to")
 	}
-	defer c.Close()
-	missing := c.MissingChunks()
-	t := &directTransfer{creds: r.Creds, manifest: part, progress: newProgressTracker(part, missing, r.OnProgress)}
-	if max(sizeOfRanges(part, missing), r.BatchBytes) >= minDirectBytes {
-		t.offer = r.fetchOffer(ctx)
-	}
-	t.request = func(_ *directConn, i int) (*pb.ContentChunk, error) {
-		if indexes != nil {
-			return &pb.ContentChunk{Number: indexes[i]}, nil
-		}
-		return &pb.ContentChunk{Number: int32(i)}, nil
-	}
-	t.handleResponse = func(conn *directConn, i int, k *pb.ContentChunk) error {
-		k.Number = int32(i)
-		return conn.decoder.write(c, k)
-	}
-	t.throughServer = func(ranges []chunk.Range) error {
-		return r.fetchRanges(ctx, c, ranges, indexes, t.progress)
-	}
-	if err := t.run(ctx, missing); err != nil {
-		return err
-	}
-	if !c.IsComplete() {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the transfer ended before all data was received").Hint("run the same command again to resume the transfer")
-	}
-	return store.Pin(part.Digest())
-}
-
-// fetchOffer returns an offer that is valid until ctx is done, or nil. Errors are ignored, because
-// the read through the server reports them.
-func (r *PullRequest) fetchOffer(ctx context.Context) *pb.DirectOffer {
-	if r.Creds == nil || r.OpenOffer == nil {
-		return nil
-	}
-	stream, err := r.OpenOffer(ctx)
-	if err != nil {
-		return nil
-	}
-	part, _ := stream.Recv()
-	return part.GetOffer()
-}
-
-// fetchRanges reads chunks of c from a stream. indexes has the same meaning as for fetchSubset.
-func (r *PullRequest) fetchRanges(ctx context.Context, c chunkWriter, ranges []chunk.Range, indexes []int32, t *progressTracker) error {
-	stream, err := r.OpenStream(ctx, false, rangesToProto(toOriginalRanges(ranges, indexes)))
-	if err != nil {
-		return fault.Crossed(err, false)
-	}
-	return receiveChunks(ctx, c, t, func() (*pb.ContentChunk, error) {
-		piece, err := stream.Recv()
-		if err != nil && !errors.Is(err, io.EOF) {
-			err = fault.Crossed(err, false)
-		}
-		k := piece.GetChunk()
-		if at, found := slices.BinarySearch(indexes, k.GetNumber()); found && k != nil {
-			k.Number = int32(at)
-		} else if indexes != nil {
-			k = nil
-		}
-		return k, err
-	})
-}
-
-// toOriginalRanges maps chunk ranges of a subset to chunk ranges of the full content.
-func toOriginalRanges(missing []chunk.Range, indexes []int32) (out []chunk.Range) {
-	if indexes == nil {
-		return missing
-	}
-	for _, r := range missing {
-		for i := r.From; i < r.To; i++ {
-			out = appendChunk(out, int(indexes[i]))
-		}
-	}
-	return out
-}
-
-// FetchManifest downloads and verifies the manifest of content d.
-func FetchManifest(ctx context.Context, d chunk.Digest, read OpenStreamFunc) (*chunk.Manifest, error) {
-	stream, err := read(ctx, true, nil)
-	if err != nil {
-		return nil, fault.Crossed(err, false)
-	}
-	var text []byte
-	for {
-		part, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return chunk.DecodeManifest(d, text)
-		}
-		if err != nil {
-			return nil, fault.Crossed(err, false)
-		}
-		if text = append(text, part.GetManifest()...); len(text) > chunk.MaxManifestBytes {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest is larger than %d bytes", chunk.MaxManifestBytes)
-		}
-	}
+	return err
 }

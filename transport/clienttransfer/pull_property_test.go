@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -13,14 +12,14 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/chunk"
+	"llmos/proto/util/removeall"
+	"llmos/transport/dirtree"
 )
 
 func mustSucceed(t rapid.TB, err error) {
@@ -31,7 +30,7 @@ func mustSucceed(t rapid.TB, err error) {
 }
 
 // treeNames is short, so that two random trees often have the same paths.
-var treeNames = []string{"a", "b", ".llmos-a"}
+var treeNames = []string{"a", "b", "model", ".llmos-a"}
 
 // drawTree creates a random directory. Symbolic links point to one of targets.
 func drawTree(t *rapid.T, dir string, depth int, targets []string) {
@@ -43,10 +42,15 @@ func drawTree(t *rapid.T, dir string, depth int, targets []string) {
 }
 
 func drawEntry(t *rapid.T, path string, depth int, targets []string) {
-	switch kind := rapid.SampledFrom([]string{"none", "file", "dir", "link"}).Draw(t, filepath.Base(path)); {
+	switch kind := rapid.SampledFrom([]string{"none", "file", "dir", "link", "hard link"}).Draw(t, filepath.Base(path)); {
 	case kind == "file":
 		mustSucceed(t, os.WriteFile(path, []byte(rapid.SampledFrom([]string{"one", "two", ""}).Draw(t, "data")), 0o600))
 		mustSucceed(t, os.Chmod(path, rapid.SampledFrom([]fs.FileMode{0o644, 0o555}).Draw(t, "mode")))
+		mustSucceed(t, os.Chtimes(path, time.Time{}, time.Unix(rapid.Int64Range(0, 1).Draw(t, "time"), 0)))
+	case kind == "hard link":
+		if info, err := os.Lstat(filepath.Dir(path) + "/a"); err == nil && info.Mode().IsRegular() {
+			mustSucceed(t, os.Link(filepath.Dir(path)+"/a", path))
+		}
 	case kind == "dir" && depth > 0:
 		drawTree(t, path, depth-1, targets)
 	case kind == "link" && len(targets) > 0:
@@ -54,7 +58,7 @@ func drawEntry(t *rapid.T, path string, depth int, targets []string) {
 	}
 }
 
-// snapshotTree returns the type, permissions and content of every path under dir.
+// snapshotTree returns the type, permissions, content and file time of every path under dir.
 func snapshotTree(t rapid.TB, dir string) map[string]string {
 	paths := map[string]string{}
 	mustSucceed(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
@@ -65,7 +69,7 @@ func snapshotTree(t rapid.TB, dir string) map[string]string {
 		if info.Mode().IsRegular() {
 			data, err := os.ReadFile(path)
 			mustSucceed(t, err)
-			content = string(data)
+			content = fmt.Sprint(string(data), " ", info.ModTime().UnixNano())
 		}
 		paths[path[len(dir)+1:]] = fmt.Sprint(info.Mode(), " ", content)
 		return nil
@@ -88,48 +92,8 @@ func (c *countdownContext) Err() error {
 	return c.Context.Err()
 }
 
-// partStream is a read stream that returns prepared parts.
-type partStream struct {
-	grpc.ClientStream
-	ctx   context.Context
-	parts []*pb.ContentPart
-}
-
-func (s *partStream) Recv() (*pb.ContentPart, error) {
-	if err := s.ctx.Err(); err != nil {
-		return nil, err
-	}
-	if len(s.parts) == 0 {
-		return nil, io.EOF
-	}
-	part := s.parts[0]
-	s.parts = s.parts[1:]
-	return part, nil
-}
-
-// publishContent stores dir/model as a task's output, and returns a function that pulls the
-// content.
-func publishContent(t rapid.TB, dir string) (chunk.Digest, func(ctx context.Context, destDir string, remove bool) error) {
-	store, err := chunk.OpenStore(filepath.Join(dir, "store"), chunk.Limits{})
-	mustSucceed(t, err)
-	root, err := os.OpenRoot(dir)
-	mustSucceed(t, err)
-	defer root.Close()
-	m, err := store.Add(context.Background(), chunk.Source{Root: root, Path: "model", OwnerUID: -1, Quiescent: true})
-	mustSucceed(t, err)
-	d := m.Digest()
-	open := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		stream := &partStream{ctx: ctx}
-		req := &pb.ReadContentRequest{ManifestSha256: d[:], Manifest: manifest, Chunks: chunks}
-		return stream, ServeContent(context.Background(), store, req, func(p *pb.ContentPart) error {
-			stream.parts = append(stream.parts, proto.CloneOf(p))
-			return nil
-		})
-	}
-	return d, func(ctx context.Context, destDir string, remove bool) error {
-		_, err := os.Lstat(filepath.Join(destDir, "model"))
-		return Pull(ctx, PullRequest{Digest: d, DestDir: destDir, Name: "model", Update: err == nil, Delete: remove, OpenStream: open, OnCompared: func(int64) {}})
-	}
+func isTemporaryPath(path string) bool {
+	return slices.ContainsFunc(strings.Split(path, "/"), dirtree.IsTemporaryName)
 }
 
 // TestPullOverExistingDirectoryMatchesFreshPull checks that a pull over any local tree, after any
@@ -143,20 +107,29 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		top, err := os.MkdirTemp(parent, "")
 		mustSucceed(t, err)
-		defer func() { mustSucceed(t, removeTree(top)) }()
+		defer func() { mustSucceed(t, removeall.Writable(top)) }()
 		source, fresh, work, outside := top+"/source", top+"/fresh", top+"/work", top+"/outside"
 		mustSucceed(t, errors.Join(os.Mkdir(source, 0o755), os.Mkdir(work, 0o755)))
 
-		// Content with symlinks is stored as packs. The target "." is a directory and "missing" is
-		// dangling.
-		if targets := rapid.SampledFrom([][]string{nil, {".", "missing"}, {"missing"}, {}}).Draw(t, "links"); targets != nil && len(targets) == 0 {
+		isSingleFile := rapid.IntRange(0, 3).Draw(t, "kind") == 3
+		if isSingleFile {
 			mustSucceed(t, os.WriteFile(source+"/model", []byte("one"), 0o644))
 		} else {
-			drawTree(t, source+"/model", 2, targets)
+			drawTree(t, source+"/model", 2, []string{".", "a", "missing", outside})
 		}
-		digest, pull := publishContent(t, source)
+		origin := publish(t, source+"/model", rapid.SampledFrom([]int{dirtree.FewFiles, 1}).Draw(t, "unpacked entries"))
+		pull := func(ctx context.Context, parent string, remove bool) error {
+			err := origin.pull(ctx, parent+"/model", remove)
+			if err == nil && isSingleFile { // a single file has no stored time
+				err = os.Chtimes(parent+"/model", time.Time{}, time.Unix(1, 0))
+			}
+			return err
+		}
 		mustSucceed(t, pull(context.Background(), fresh, false))
 		want := snapshotTree(t, fresh)
+		if !isSingleFile {
+			checkCopy(t, fresh+"/model", source+"/model")
+		}
 
 		drawTree(t, outside, 1, nil)
 		targets := []string{".", "..", "a", "b", "missing", outside, outside + "/a", outside + "/new", fresh + "/model/a", fresh + "/model/b"}
@@ -168,10 +141,10 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 		default:
 			mustSucceed(t, pull(context.Background(), work, false))
 			if isRealDir(dest) {
-				name := rapid.SampledFrom(append([]string{stagingName(digest)}, treeNames...)).Draw(t, "edited")
-				mustSucceed(t, withWritableDir(dest, func() error {
-					mustSucceed(t, removeTree(dest+"/"+name))
-					if isStagingPath(name) {
+				name := rapid.SampledFrom(append([]string{downloadDirName("model")}, treeNames...)).Draw(t, "edited")
+				mustSucceed(t, dirtree.WithWritableDir(dest, func() error {
+					mustSucceed(t, removeall.Writable(dest+"/"+name))
+					if isTemporaryPath(name) {
 						return os.Symlink(outside, dest+"/"+name)
 					}
 					if !rapid.Bool().Draw(t, "hard link") || os.Link(outside+"/a", dest+"/"+name) != nil {
@@ -185,7 +158,7 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 		outsideSnapshot := func() map[string]string {
 			paths := snapshotTree(t, top)
 			maps.DeleteFunc(paths, func(path, _ string) bool {
-				return strings.HasPrefix(path, "work/") || strings.HasPrefix(path, "source/store/")
+				return strings.HasPrefix(path, "work/")
 			})
 			return paths
 		}
@@ -197,15 +170,15 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 			isArtifactFile := func(path string) bool { return want[path] != "" && want[path][0] != 'd' }
 			wantConflict = wantConflict || path == "model" && was[0] == 'd' && isArtifactFile(path) || !remove && isArtifactFile(filepath.Dir(path))
 		}
-		for _, checks := range rapid.SliceOfN(rapid.Int64Range(0, 40), 0, 3).Draw(t, "interruptions") {
+		for _, checks := range rapid.SliceOfN(rapid.Int64Range(0, 120), 0, 3).Draw(t, "interruptions") {
 			ctx := &countdownContext{}
 			ctx.Context, ctx.cancel = context.WithCancel(context.Background())
 			ctx.remaining.Store(checks)
 			_ = pull(ctx, work, remove)
 			ctx.cancel()
 			for path := range snapshotTree(t, work) {
-				if before[path] == "" && want[path] == "" && !slices.ContainsFunc(strings.Split(path, "/"), isStagingPath) {
-					t.Fatalf("an interrupted pull left %s, want new files only in the staging directory", path)
+				if before[path] == "" && want[path] == "" && !isTemporaryPath(path) {
+					t.Fatalf("an interrupted pull left %s, want new files only under temporary names", path)
 				}
 			}
 		}
@@ -215,7 +188,7 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 			t.Fatalf("the pull changed files outside the destination, want them unchanged:\nbefore %v\nafter %v", outsideBefore, after)
 		}
 		got := snapshotTree(t, work)
-		maps.DeleteFunc(before, func(path, _ string) bool { return isStagingPath(path) })
+		maps.DeleteFunc(before, func(path, _ string) bool { return isTemporaryPath(path) })
 		if wantConflict {
 			if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !maps.Equal(got, before) {
 				t.Fatalf("Pull() returned %v, want a CONFLICT error that changes nothing:\nbefore %v\nafter %v", err, before, got)
@@ -231,99 +204,8 @@ func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 		if !maps.Equal(got, want) {
 			t.Fatalf("Pull() produced the wrong directory tree:\nbefore %v\ngot %v\nwant %v", before, got, want)
 		}
+		if remove && !isSingleFile { // also compares the hard links
+			checkCopy(t, work+"/model", source+"/model")
+		}
 	})
-}
-
-func TestPushIgnoresStagingDirOfInterruptedPull(t *testing.T) {
-	source, work := t.TempDir(), t.TempDir()
-	writeTree(t, source, map[string]string{"model/weights": "new"})
-	writeTree(t, work, map[string]string{"model/weights": "old", "model/.llmos-notes": "mine"})
-	pushed := func() chunk.Digest {
-		files, err := PreparePush(t.Context(), work, "work", nil, nil)
-		mustSucceed(t, err)
-		if n := files.Manifest().NumFiles(); n != 2 {
-			t.Errorf("PreparePush() listed %d files, want 2", n)
-		}
-		return files.Manifest().Digest()
-	}
-	before := pushed()
-	list, err := chunk.ListTree(t.Context(), source+"/model", "model", nil)
-	mustSucceed(t, err)
-	origin, err := chunk.HashListing(t.Context(), list, nil)
-	mustSucceed(t, err)
-	u := &syncOperation{Manifest: origin.Manifest(), Dest: work + "/model", OnCompared: func(int64) {},
-		Fetch: func(context.Context, *chunk.Manifest, []int32, *chunk.Store) error { return context.Canceled }}
-	if err := u.Run(t.Context()); !errors.Is(err, context.Canceled) || !isRealDir(filepath.Join(u.Dest, stagingName(u.Manifest.Digest()))) {
-		t.Fatalf("Run() returned %v, want context.Canceled and the staging directory kept", err)
-	}
-	if pushed() != before {
-		t.Error("PreparePush() returned another digest after an interrupted pull, want the same digest")
-	}
-}
-
-func TestPullDeletesOnlyItsOwnAbandonedStaging(t *testing.T) {
-	source, work := t.TempDir(), t.TempDir()
-	writeTree(t, source, map[string]string{"model/weights": "new"})
-	_, pull := publishContent(t, source)
-	abandon := func(content byte, destinations ...string) string {
-		path := filepath.Join(work, stagingName(chunk.Digest{content}))
-		for _, name := range destinations {
-			_, err := openStagingDir(path, filepath.Join(work, name))
-			mustSucceed(t, err)
-		}
-		writeTree(t, path, map[string]string{"downloaded": "x"})
-		return path
-	}
-	wantKept := map[string]bool{abandon(1, "model"): false, abandon(2, "other"): true, abandon(3, "model", "other"): true, abandon(4): true}
-	mustSucceed(t, pull(t.Context(), work, false))
-	for path, want := range wantKept {
-		if got := isRealDir(path); got != want {
-			t.Errorf("after Pull(), %s exists = %v, want %v", filepath.Base(path), got, want)
-		}
-	}
-}
-
-// TestPullRecoversFromKillDuringExtraction pulls into a destination that still has the staging
-// directory of a killed pull.
-func TestPullRecoversFromKillDuringExtraction(t *testing.T) {
-	source := t.TempDir()
-	writeTree(t, source, map[string]string{"model/weights": "new"})
-	digest, pull := publishContent(t, source)
-	for _, leftover := range []string{"out/model/stale", "out.moving/model/stale"} {
-		for parent, existing := range map[string]map[string]string{"": nil, "model": {"model/weights": "old"}, "model/.": {"model/weights": "new"}} {
-			work := t.TempDir()
-			writeTree(t, work, existing)
-			writeTree(t, filepath.Join(work, parent, stagingName(digest)), map[string]string{leftover: "stale"})
-			mustSucceed(t, pull(t.Context(), work, false))
-			if got := readTree(t, work); !maps.Equal(got, map[string]string{"model/weights": "new"}) {
-				t.Errorf("Pull() with the leftover %s over %v produced %v, want only the new model/weights", leftover, existing, got)
-			}
-		}
-	}
-}
-
-func TestPullFollowsSymlinkedDestination(t *testing.T) {
-	source, work := t.TempDir(), t.TempDir()
-	writeTree(t, source, map[string]string{"model/weights": "new"})
-	writeTree(t, work, map[string]string{"disk/weights": "old", "model": "-> disk"})
-	_, pull := publishContent(t, source)
-	mustSucceed(t, pull(t.Context(), work, true))
-	if got, want := readTree(t, work), map[string]string{"disk/weights": "new", "model": "-> disk"}; !maps.Equal(got, want) {
-		t.Errorf("files after Pull() = %v, want %v", got, want)
-	}
-}
-
-func TestPullReplacesLinkInReadOnlyDirectory(t *testing.T) {
-	source, work := t.TempDir(), t.TempDir()
-	writeTree(t, source, map[string]string{"model/sub/best/weights": "tuned"})
-	writeTree(t, work, map[string]string{"outside/weights": "early", "model/sub/best": "-> ../../outside", "model/old/extra": "extra"})
-	for _, dir := range []string{"model/sub", "model/old", "model"} {
-		mustSucceed(t, os.Chmod(filepath.Join(work, dir), 0o555))
-	}
-	defer func() { mustSucceed(t, removeTree(work+"/model")) }()
-	_, pull := publishContent(t, source)
-	mustSucceed(t, pull(t.Context(), work, true))
-	if got, want := readTree(t, work), map[string]string{"outside/weights": "early", "model/sub/best/weights": "tuned"}; !maps.Equal(got, want) {
-		t.Errorf("files after Pull() = %v, want %v", got, want)
-	}
 }

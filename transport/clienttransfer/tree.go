@@ -11,97 +11,34 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
 // This file reads a file or directory of a checkpoint tree as content of its own. The reader maps the
 // chunks to those of the tree's parts, so no node has to store that content.
 
-// TreePart is a part of a checkpoint tree on a node or in a store.
-type TreePart struct {
-	Digest []byte
-	Read   OpenStreamFunc
-}
-
 // Tree holds the manifests and indexes of some parts of a recovery point.
 type Tree struct {
-	Indexes   []*savetree.Index // in the order of the parts
-	parts     []TreePart
-	manifests []*chunk.Manifest
+	Indexes []*savetree.Index // in the order of the parts
+	Parts   []dirtree.Content // of type *Remote
 }
 
-// OpenTree reads the descriptions of parts, which must be sorted by rank.
-func OpenTree(ctx context.Context, parts []TreePart) (*Tree, error) {
-	t := &Tree{parts: parts}
-	for _, p := range parts {
-		d, err := chunk.DigestFromBytes(p.Digest)
-		if err != nil {
-			return nil, err
-		}
-		m, err := FetchManifest(ctx, d, p.Read)
-		if err != nil {
-			return nil, err
-		}
-		index, err := fetchIndex(ctx, m, p.Read)
-		if err != nil {
-			return nil, err
-		}
-		t.manifests = append(t.manifests, m)
-		t.Indexes = append(t.Indexes, index)
+// Add reads the description of a part. The parts must be added in the order of their ranks.
+func (t *Tree) Add(ctx context.Context, digest []byte, source Source) error {
+	part, err := OpenRemote(ctx, digest, source)
+	if err != nil {
+		return err
 	}
-	return t, nil
+	index, err := savetree.ReadIndex(part)
+	t.Parts = append(t.Parts, part)
+	t.Indexes = append(t.Indexes, index)
+	return err
 }
 
 // Only returns the tree that has only part i.
 func (t *Tree) Only(i int) *Tree {
-	return &Tree{Indexes: t.Indexes[i : i+1], parts: t.parts[i : i+1], manifests: t.manifests[i : i+1]}
-}
-
-func fetchIndex(ctx context.Context, m *chunk.Manifest, read OpenStreamFunc) (*savetree.Index, error) {
-	file, err := savetree.IndexFile(m)
-	if err != nil {
-		return nil, err
-	}
-	chunks := m.FileChunks(file)
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := read(ctx, false, rangesToProto([]chunk.Range{chunks}))
-	if err != nil {
-		return nil, fault.Crossed(err, false)
-	}
-	buffer := &chunkBuffer{manifest: m, first: chunks.From, chunks: make([][]byte, chunks.To-chunks.From)}
-	var decoder chunkDecoder
-	for {
-		part, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return savetree.Decode(slices.Concat(buffer.chunks...))
-		}
-		if err != nil {
-			return nil, fault.Crossed(err, false)
-		}
-		if n := int(part.GetChunk().GetNumber()); part.GetChunk() != nil && chunks.From <= n && n < chunks.To {
-			if err := decoder.write(buffer, part.GetChunk()); err != nil {
-				return nil, err
-			}
-		}
-	}
-}
-
-// chunkBuffer collects consecutive chunks in memory.
-type chunkBuffer struct {
-	manifest *chunk.Manifest
-	first    int
-	chunks   [][]byte
-}
-
-func (b *chunkBuffer) Manifest() *chunk.Manifest { return b.manifest }
-
-func (b *chunkBuffer) WriteChunk(i int, raw []byte) error {
-	if !b.manifest.MatchesChunk(i, raw) {
-		return chunk.ErrCorrupt
-	}
-	b.chunks[i-b.first] = slices.Clone(raw)
-	return nil
+	return &Tree{Indexes: t.Indexes[i : i+1], Parts: t.Parts[i : i+1]}
 }
 
 // View is content whose chunks come from the parts of a Tree.
@@ -114,7 +51,11 @@ type View struct {
 // View returns the file or directory top of a merge of the tree's parts. An empty top selects the whole
 // directory.
 func (t *Tree) View(merged *savetree.Index, top string) (*View, error) {
-	m, origins, err := merged.Compose(t.manifests, top)
+	var manifests []*chunk.Manifest
+	for _, part := range t.Parts {
+		manifests = append(manifests, part.Manifest())
+	}
+	m, origins, err := merged.Compose(manifests, top)
 	return &View{m, origins, t}, err
 }
 
@@ -134,10 +75,11 @@ func (v *View) Serve(ctx context.Context, req *pb.ReadContentRequest, send func(
 			wanted[from] = append(wanted[from], int32(i))
 		}
 	}
-	for i, m := range v.tree.manifests {
+	for _, part := range v.tree.Parts {
+		m := part.Manifest()
 		chunks := byPart[m.Digest()]
 		delete(byPart, m.Digest())
-		err := relayChunks(ctx, v.tree.parts[i].Read, chunks, func(k *pb.ContentChunk) error {
+		err := relayChunks(ctx, part.(*Remote).Read, chunks, func(k *pb.ContentChunk) error {
 			for _, number := range wanted[chunk.Origin{Content: m.Digest(), Chunk: int(k.Number)}] {
 				if err := send(&pb.ContentPart{Part: &pb.ContentPart_Chunk{Chunk: &pb.ContentChunk{Number: number, Codec: k.Codec, Data: k.Data}}}); err != nil {
 					return err
@@ -174,13 +116,6 @@ func relayChunks(ctx context.Context, read OpenStreamFunc, chunks []int, send fu
 		return nil
 	}
 	return fault.Crossed(err, false)
-}
-
-// Read is the OpenStreamFunc of the view.
-func (v *View) Read(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-	return NewStream(ctx, func(send func(*pb.ContentPart) error) error {
-		return v.Serve(ctx, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, send)
-	}), nil
 }
 
 // SendTo uploads the view to a node, like SendContent. start holds the node and the uploader.

@@ -18,6 +18,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 	"llmos/transport/objstore"
 )
 
@@ -42,12 +43,9 @@ func newStep(t *testing.T, jobID string, originMS, step int64, weights []byte) (
 	mustSucceed(t, os.Mkdir(filepath.Join(dir, "step"), 0o755))
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, "step", "weights ü.pt"), weights, 0o644))
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, "step", "empty"), nil, 0o644))
-	root, err := os.OpenRoot(dir)
-	mustSucceed(t, err)
-	defer root.Close()
 	node, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
 	mustSucceed(t, err)
-	m, err := node.Add(t.Context(), chunk.Source{Root: root, Path: "step", OwnerUID: -1})
+	m, err := dirtree.SavePath(t.Context(), node, filepath.Join(dir, "step"), dirtree.SaveOptions{})
 	mustSucceed(t, err)
 	c, err := node.Open(m.Digest())
 	mustSucceed(t, err)
@@ -64,10 +62,22 @@ func storeStep(t *testing.T, s *Store, jobID string, originMS, step int64, weigh
 	mustSucceed(t, s.Commit(t.Context(), v, 2))
 }
 
+// pullVersion pulls the first part of a version to dest.
+func pullVersion(ctx context.Context, s *Store, v *pb.StoredVersion, dest string) error {
+	remote, err := clienttransfer.OpenRemote(ctx, v.Parts[0].ManifestSha256, clienttransfer.Source{Read: s.PartReader(v, v.Parts[0])})
+	if err != nil {
+		return err
+	}
+	tree, err := dirtree.Read(remote)
+	if err != nil {
+		return err
+	}
+	return clienttransfer.Pull(ctx, tree, dest, clienttransfer.PullOptions{})
+}
+
 func pullWeights(t *testing.T, s *Store, v *pb.StoredVersion) ([]byte, error) {
 	dest := t.TempDir()
-	d, _ := chunk.DigestFromBytes(v.Parts[0].ManifestSha256)
-	if err := clienttransfer.Pull(t.Context(), clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: "step", OpenStream: s.PartReader(v, v.Parts[0])}); err != nil {
+	if err := pullVersion(t.Context(), s, v, filepath.Join(dest, "step")); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(filepath.Join(dest, "step", "weights ü.pt"))

@@ -25,7 +25,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/harness/fakes3"
 	"llmos/transport/chunk"
-	"llmos/transport/clienttransfer"
 	"llmos/transport/objstore"
 )
 
@@ -71,14 +70,13 @@ type treeVersion struct {
 }
 
 func newTreeVersion(t *testing.T, step int64, files fstest.MapFS) treeVersion {
-	dir := t.TempDir()
-	mustSucceed(t, os.CopyFS(filepath.Join(dir, "out"), files))
-	root, err := os.OpenRoot(dir)
-	mustSucceed(t, err)
-	defer root.Close()
+	src := chunk.TreeSource{Name: "out", OwnerUID: -1}
+	for name, f := range files {
+		src.Files = append(src.Files, chunk.TreeFile{Path: name, Mode: 0o644, Size: int64(len(f.Data)), Data: f.Data})
+	}
 	node, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
 	mustSucceed(t, err)
-	m, err := node.Add(t.Context(), chunk.Source{Root: root, Path: "out", OwnerUID: -1})
+	m, err := node.AddTree(t.Context(), src)
 	mustSucceed(t, err)
 	c, err := node.Open(m.Digest())
 	mustSucceed(t, err)
@@ -110,10 +108,8 @@ func (tr treeVersion) uploadAndCommit(t *testing.T, s *Store) {
 }
 
 func (tr treeVersion) pullFrom(t *testing.T, s *Store) (dir string, err error) {
-	dest := t.TempDir()
-	open := s.PartReader(tr.version, tr.version.Parts[0])
-	err = clienttransfer.Pull(t.Context(), clienttransfer.PullRequest{Digest: tr.content.Manifest().Digest(), DestDir: dest, Name: "out", OpenStream: open})
-	return filepath.Join(dest, "out"), err
+	dir = filepath.Join(t.TempDir(), "out")
+	return dir, pullVersion(t.Context(), s, tr.version, dir)
 }
 
 func (tr treeVersion) checkPullReturnsUploadedFiles(t *testing.T, s *Store) {

@@ -1,13 +1,17 @@
 package savetree
 
 import (
+	"cmp"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"path"
 	"slices"
+	"strconv"
 
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // DoneMarker is the name of a file that marks its directory as a finished checkpoint.
@@ -60,6 +64,52 @@ func (x *Index) Compose(parts []*chunk.Manifest, top string) (*chunk.Manifest, [
 	return chunk.Compose(slices.Collect(maps.Values(pieces)))
 }
 
+// Tree returns the merged directory x, or only the file or directory top if top is not empty. parts holds the merged parts.
+func (x *Index) Tree(parts []dirtree.Content, top string) (*dirtree.Tree, error) {
+	m := dirtree.NewMerger(x.Name)
+	m.Put(dirtree.Entry{Path: ".", Mode: fs.ModeDir | 0o755})
+	files := slices.Clone(x.Parents)
+	for _, e := range x.Entries {
+		files = append(files, e.Files...)
+	}
+	for _, f := range files {
+		e := dirtree.Entry{Path: f.Path, Mode: f.Mode, Modified: f.Modified, Link: f.Link}
+		if f.Mode.IsRegular() {
+			e.Content = parts[f.Part]
+			file, found := e.Content.Manifest().FindFile(f.Stored)
+			if !found {
+				return nil, fmt.Errorf("%w: the checkpoint lacks the file %q", chunk.ErrCorrupt, f.Path)
+			}
+			e.File = int32(file)
+			e.Size = e.Content.Manifest().Entries[file].Size
+		}
+		if f.HardLink != 0 {
+			e.Link = strconv.Itoa(f.HardLink)
+		}
+		if top == "" || f.Path != path.Join(top, DoneMarker) {
+			m.Put(e)
+		}
+	}
+	if top == "" {
+		return &m.Tree, nil
+	}
+	return cmp.Or(m.Sub(top), m.SubDir(top)), nil
+}
+
+// ReadIndex returns the index of a part.
+func ReadIndex(part dirtree.Content) (*Index, error) {
+	file, err := IndexFile(part.Manifest())
+	if err != nil {
+		return nil, err
+	}
+	index := dirtree.Entry{Content: part, File: int32(file), Size: part.Manifest().Entries[file].Size}
+	data, err := io.ReadAll(index.Open())
+	if err != nil {
+		return nil, err
+	}
+	return Decode(data)
+}
+
 // FilesByPath returns the files of all entries.
 func (x *Index) FilesByPath() map[string]File {
 	files := map[string]File{}
@@ -69,19 +119,6 @@ func (x *Index) FilesByPath() map[string]File {
 		}
 	}
 	return files
-}
-
-// OtherLinks returns the links that Compose omits.
-func (x *Index) OtherLinks() (links []File) {
-	files := x.FilesByPath()
-	for _, e := range x.Entries {
-		for _, f := range e.Files {
-			if _, isFile := followLinks(f, files); !isFile && !f.Mode.IsDir() {
-				links = append(links, f)
-			}
-		}
-	}
-	return links
 }
 
 // followLinks returns the regular file that f is or points to.

@@ -15,6 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // A manifest that takes seconds to send must not be interrupted by the explanation of a codec.
@@ -23,16 +24,11 @@ func TestLargeManifestArrivesOverSlowLink(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "w"), []byte("weights"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer root.Close()
 	store, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := store.Add(t.Context(), chunk.Source{Root: root, Path: "w", OwnerUID: -1})
+	m, err := dirtree.SavePath(t.Context(), store, filepath.Join(dir, "w"), dirtree.SaveOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

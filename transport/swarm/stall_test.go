@@ -17,6 +17,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // TestSlowlySendingSourceTimesOut covers a source that sends one byte at a time, so that its
@@ -62,16 +63,11 @@ func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "w"), data, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer root.Close()
 	store, err := chunk.OpenStore(t.TempDir(), chunk.Limits{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := store.Add(context.Background(), chunk.Source{Root: root, Path: "w", OwnerUID: -1})
+	m, err := dirtree.SavePath(context.Background(), store, filepath.Join(dir, "w"), dirtree.SaveOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/swarm"
 )
 
@@ -46,9 +47,10 @@ func TestFetchOfSomeFilesTransfersAndAllocatesOnlyThose(t *testing.T) {
 	if got, want := second.store.Usage().Bytes, m.Entries[b].Size; got != want {
 		t.Errorf("Usage().Bytes = %d, want %d", got, want)
 	}
-	staged, err := second.store.StageFiles(t.Context(), m.Digest(), filepath.Join(t.TempDir(), "in"), chunk.StageOptions{UID: -1, Files: chunk.FileSet{b}})
+	options := dirtree.StageOptions{UID: -1, Files: chunk.FileSet{b}}
+	staged, err := dirtree.Stage(t.Context(), second.store, m.Digest(), filepath.Join(t.TempDir(), "in"), options)
 	if data, _ := os.ReadFile(filepath.Join(staged, "b")); err != nil || !bytes.Equal(data, randomBytes(2<<20+5, 2)) {
-		t.Errorf("StageFiles() returned %v and %d bytes, want the data of b", err, len(data))
+		t.Errorf("Stage() returned %v and %d bytes, want the data of b", err, len(data))
 	}
 	if err := second.fetchFrom(m.Digest(), origin); err != nil {
 		t.Fatalf("Fetch() of the remaining files failed: %v", err)

@@ -9,7 +9,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"sync"
 	"testing"
 	"time"
@@ -164,22 +163,12 @@ func sourcesOf(nodes ...*testNode) (out []swarm.Source) {
 // addContent stores the files in the node's store as content with the given name.
 func (n *testNode) addContent(name string, files map[string][]byte) *chunk.Manifest {
 	n.cluster.Helper()
-	dir := n.cluster.TempDir()
+	src := chunk.TreeSource{Name: name, OwnerUID: -1}
 	for path, data := range files {
-		at := filepath.Join(dir, name, path)
-		if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
-			n.cluster.Fatal(err)
-		}
-		if err := os.WriteFile(at, data, 0o644); err != nil {
-			n.cluster.Fatal(err)
-		}
+		data = append([]byte{}, data...) // AddTree takes nil for a file on disk
+		src.Files = append(src.Files, chunk.TreeFile{Path: path, Mode: 0o644, Size: int64(len(data)), Data: data})
 	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		n.cluster.Fatal(err)
-	}
-	defer root.Close()
-	m, err := n.store.Add(context.Background(), chunk.Source{Root: root, Path: name, OwnerUID: -1})
+	m, err := n.store.AddTree(context.Background(), src)
 	if err != nil {
 		n.cluster.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"llmos/server/replication"
 	"llmos/test/harness/jobhistory"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file adds the servers' replication to a treeCluster, with a fixed set of nodes.
@@ -158,9 +159,12 @@ func (c *historyCluster) Start(job jobhistory.Job) {
 
 func (c *historyCluster) uploadCode() {
 	write := jobhistory.Op{Kind: jobhistory.Write, Path: jobhistory.CodeFile, Label: jobhistory.CodeFile}
+	dir := filepath.Join(c.dir, "code")
+	failOnError(c.t, write.Apply(dir, 0))
 	for _, id := range c.nodeIDs {
 		var err error
-		c.code, err = c.nodes[id].manager.Store.AddGenerated(c.t.Context(), "code", 1, func(dest string) error { return write.Apply(dest, 0) })
+		store := c.nodes[id].manager.Store.Store
+		c.code, err = dirtree.SavePath(c.t.Context(), store, dir, dirtree.SaveOptions{})
 		failOnError(c.t, err)
 	}
 }

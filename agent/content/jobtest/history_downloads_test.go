@@ -11,9 +11,9 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
-	"llmos/proto/taskconventions"
 	"llmos/test/harness/jobhistory"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -28,7 +28,7 @@ func (c *historyCluster) stage(ctx context.Context, node string, sum []byte) (di
 	failOnError(c.t, err)
 	dir, err = os.MkdirTemp(c.dir, "download-")
 	failOnError(c.t, err)
-	_, err = store.Stage(ctx, d, filepath.Join(dir, "content"), -1, -1, chunk.ReadOnly)
+	_, err = dirtree.Stage(ctx, store.Store, d, filepath.Join(dir, "content"), stageOptions)
 	failOnError(c.t, err)
 	return filepath.Join(dir, "content"), m
 }
@@ -74,7 +74,7 @@ func (c *historyCluster) Pull(rank int) (jobhistory.Files, error) {
 	for attempt := range st.Attempts(c.job) {
 		task := st.Task(state.TaskID(c.job, attempt.Epoch, int32(rank)))
 		results := c.nodes[task.NodeId].results
-		written, err := results.ListWrittenFiles(&pb.StoreWrittenFilesRequest{TaskId: task.Id})
+		written, err := results.ListWrittenFiles(ctx, &pb.StoreWrittenFilesRequest{TaskId: task.Id})
 		if err != nil {
 			return nil, err
 		}
@@ -82,7 +82,7 @@ func (c *historyCluster) Pull(rank int) (jobhistory.Files, error) {
 			return nil, fmt.Errorf("node %s has lost %q", task.NodeId, lost)
 		}
 		if written != nil {
-			m, err := results.AddWrittenFiles(ctx, written)
+			m, err := written.Save(ctx, c.nodes[task.NodeId].manager.Store.Store, dirtree.SaveOptions{IsLive: true})
 			written.Close()
 			failOnError(c.t, err)
 			digest := m.Digest()
@@ -95,7 +95,6 @@ func (c *historyCluster) Pull(rank int) (jobhistory.Files, error) {
 			}
 		}
 	}
-	delete(files, taskconventions.WrittenFilesLayout)
 	return files, nil
 }
 
@@ -105,3 +104,5 @@ func (c *historyCluster) readFiles(node string, sum []byte) jobhistory.Files {
 	failOnError(c.t, err)
 	return view.Files
 }
+
+var stageOptions = dirtree.StageOptions{UID: -1, GID: -1, Access: chunk.ReadOnly}

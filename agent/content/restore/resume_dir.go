@@ -17,6 +17,7 @@ import (
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -149,7 +150,7 @@ func (s *resumeStaging) stageFromStore(ctx context.Context, group fileGroup, fil
 	for _, f := range files {
 		byStored[f.Stored] = f
 	}
-	o := chunk.StageOptions{UID: s.uid, GID: s.gid, RequestedAt: part.RequestedAt()}
+	o := dirtree.StageOptions{UID: s.uid, GID: s.gid, RequestedAt: part.RequestedAt()}
 	o.Files = m.SelectFiles(func(file int) bool {
 		_, found := byStored[m.Entries[file].Path]
 		return found
@@ -166,7 +167,7 @@ func (s *resumeStaging) stageFromStore(ctx context.Context, group fileGroup, fil
 		if group.writable {
 			o.Access = chunk.ReadWrite
 		}
-		_, err := store.StageFiles(ctx, part.Digest(), dir, o)
+		_, err := dirtree.Stage(ctx, store.Store, part.Digest(), dir, o)
 		return err
 	})
 }

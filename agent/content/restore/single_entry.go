@@ -18,6 +18,7 @@ import (
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file prepares the checkpoint directory of a task that resumes from a single entry, so that a
@@ -36,13 +37,13 @@ func (rs *Restorer) stageResumeEntry(ctx context.Context, a *pb.Assignment, part
 			return err
 		}
 		inTmpfs := store.InMemory && memoryDir != ""
-		o := chunk.StageOptions{UID: uid, GID: gid, Access: stagingAccess(store, inTmpfs), RequestedAt: time.Now()}
+		o := dirtree.StageOptions{UID: uid, GID: gid, Access: stagingAccess(store, inTmpfs), RequestedAt: time.Now()}
 		base := memoryDir
 		if !inTmpfs {
 			base = rs.manager.Site().TaskDir(a.GetTask().GetId())
 			o.Share = content.ShareReadOnlyFiles(m, taskdir.RestoreScope(a), uid, gid)
 		}
-		path, err = store.StageFiles(ctx, part.Digest(), filepath.Join(base, taskdir.ResumeDirName), o)
+		path, err = dirtree.Stage(ctx, store.Store, part.Digest(), filepath.Join(base, taskdir.ResumeDirName), o)
 		return err
 	})
 	return path, err

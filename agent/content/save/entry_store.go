@@ -8,6 +8,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file copies a finished save into the store and chooses its key.
@@ -90,7 +91,7 @@ func (sv *Saver) storeAsNextRevision(f checkpointCandidate, key checkpoint.Key, 
 		key.Revision = earlier.Revision + 1
 	}
 	ref, err := sv.storeInMemoryOrOnDisk(f, src, key, savedMS)
-	if err != nil || key.Revision == 0 || ref.Digest != earlier.Digest {
+	if err != nil || key.Revision == 0 || !sv.haveSameFiles(ref.Digest, earlier.Digest) {
 		return ref, err
 	}
 	if _, kept := sv.manager.FindRef(earlier.Key, earlier.Digest); !kept {
@@ -99,6 +100,19 @@ func (sv *Saver) storeAsNextRevision(f checkpointCandidate, key checkpoint.Key, 
 	sv.manager.Store.DropRef(key)
 	sv.manager.Memory().DropRef(key)
 	return earlier, nil
+}
+
+// haveSameFiles reports whether two stored saves differ at most in their modification times.
+func (sv *Saver) haveSameFiles(a, b checkpoint.Digest) bool {
+	var sums []checkpoint.Digest
+	for _, d := range []checkpoint.Digest{a, b} {
+		m, err := cmp.Or(sv.manager.Memory().FindStoreWith(d), sv.manager.Store).Manifest(d)
+		if err != nil {
+			return false
+		}
+		sums = append(sums, dirtree.FilesSum(m))
+	}
+	return sums[0] == sums[1]
 }
 
 // storedRefs returns the checkpoints of this task that the node has.

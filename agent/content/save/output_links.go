@@ -16,7 +16,7 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file presents the targets of the symbolic links that lead out of an output as files of the
@@ -43,7 +43,7 @@ type linkedRoot struct {
 	mu       sync.Mutex
 	opened   map[string]*taskfs.Dir // by the target of the mount
 	followed map[string]string      // the path that replaces a name
-	kept     map[string]string      // the relative target of a link that stays in the output
+	kept     map[string]string      // the target of a link that stays a link
 }
 
 // openLinkedRoot returns the root for the output top under base. The caller must close the result before base.
@@ -126,8 +126,7 @@ func (r *linkedRoot) Lstat(name string) (fs.FileInfo, error) {
 	}
 	isFollowed, err := r.examineLink(name)
 	if err != nil {
-		detail := fmt.Errorf("cannot follow the symbolic link %s: %v; remove the link, or copy its target", name, withoutPath(err))
-		return nil, chunk.DetailedError{Kind: chunk.ErrUnsupportedSource, Detail: detail}
+		return nil, fmt.Errorf("cannot follow the symbolic link: %v; remove the link, or copy its target", withoutPath(err))
 	}
 	if isFollowed {
 		return r.Stat(name)
@@ -190,10 +189,22 @@ func (r *linkedRoot) examineLink(name string) (isFollowed bool, err error) {
 	if len(r.followed)+len(r.kept) >= maxLinksInOutput {
 		return false, fmt.Errorf("an output can have at most %d links", maxLinksInOutput)
 	}
+	text, err := r.readElement(r.pathOf(name))
+	if err != nil {
+		return false, err
+	}
+	if dirtree.IsInnerLink(strings.TrimPrefix(name, r.nearestCopy(name)+"/"), text) {
+		r.kept[name] = text
+		return false, nil
+	}
 	target, err := r.resolve(r.pathOf(path.Dir(name)), path.Base(name))
 	if inner, isInner := cutDir(target, r.topPath); isInner { // the target need not exist
 		r.kept[name], err = filepath.Rel(path.Dir(name), path.Join(r.top, inner))
 		return false, err
+	}
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.ELOOP) { // there is nothing to copy
+		r.kept[name] = text
+		return false, nil
 	}
 	if err != nil {
 		return false, err
@@ -201,11 +212,21 @@ func (r *linkedRoot) examineLink(name string) (isFollowed bool, err error) {
 	for at := name; at != "." && at != "/"; {
 		at = path.Dir(at)
 		if _, isCycle := cutDir(r.pathOf(at), target); isCycle && len(at) >= len(r.top) {
-			return false, errors.New("the target contains the link")
+			r.kept[name] = text // a copy would contain the link
+			return false, nil
 		}
 	}
 	r.followed[name] = target
 	return true, nil
+}
+
+// nearestCopy returns the closest parent of name that is the output or a followed link. The caller must hold r.mu.
+func (r *linkedRoot) nearestCopy(name string) string {
+	dir := path.Dir(name)
+	for dir != r.top && dir != "." && r.followed[dir] == "" {
+		dir = path.Dir(dir)
+	}
+	return dir
 }
 
 // resolve returns the path of name in the directory dir, without links. After an error, the path ends with the

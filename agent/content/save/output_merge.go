@@ -4,18 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
-	"llmos/transport/arraymerge"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file merges the files that the tasks of a role write to one output. Each task but the first stores
@@ -35,22 +34,23 @@ func (res *Results) storePart(ctx context.Context, a *pb.Assignment, out *pb.Out
 		return nil, err
 	}
 	defer src.close()
-	if src.isInHostDir && isClaimedByAttempt(a, src.base, src.Path) {
+	if src.isInHostDir && isClaimedByAttempt(a, src.base, src.path) {
 		return nil, nil
 	}
 	unchanged, err := res.findUnchangedFiles(ctx, a, out)
 	if err != nil || unchanged["."] != "" {
 		return nil, err
 	}
-	src.Omit = map[string]bool{}
+	src.omit = map[string]bool{}
 	for name := range unchanged {
-		src.Omit[path.Join(src.Path, name)] = true
+		src.omit[path.Join(src.path, name)] = true
 	}
-	m, err := res.addOutput(ctx, out, src.Source, warn)
+	m, err := res.addOutput(ctx, out, src, warn)
 	if err != nil {
 		return nil, err
 	}
-	isEmpty := m.NumFiles() == 0 && !m.IsPacked()
+	files, _ := dirtree.Measure(m)
+	isEmpty := files == 0
 	if !isEmpty && !src.isInHostDir {
 		id := a.GetTask().GetId()
 		err = exec.MarkOutputParts(res.manager.Site().TaskDir(id), id)
@@ -89,7 +89,7 @@ func (res *Results) storeMergedOutput(
 		return p, err
 	}
 	p.manifest, err = res.waitForSpace(ctx, p.spec, warn, func() (*chunk.Manifest, error) {
-		return res.manager.Store.AddGenerated(ctx, merge.name, size, func(dest string) error { return merge.write(ctx, dest) })
+		return dirtree.SaveGenerated(ctx, res.manager.Store.Store, merge.name, size, func(dest string) error { return merge.write(ctx, dest) })
 	})
 	p.notice = merge.describeVariants()
 	return p, err
@@ -120,103 +120,97 @@ type outputMerge struct {
 	unchanged fileStamps      // the files of own that the first task has not written
 	parts     []*pb.OutputPart
 
-	replaced map[string]bool // the unchanged files that a part has replaced
-	variants []string        // the paths that have a rank suffix
+	opened   []*chunk.Content
+	variants []string // the paths that have a rank suffix
 }
 
 // write creates the merged file or directory at dest. The parts are in the order of their ranks.
 func (m *outputMerge) write(ctx context.Context, dest string) error {
-	tmp, err := os.MkdirTemp(filepath.Dir(dest), "parts-")
-	if err != nil {
-		return err
-	}
-	merged := filepath.Join(tmp, "merged")
-	if m.own != nil {
-		err = m.stage(ctx, m.own.Digest(), merged)
-	} else {
-		err = os.Mkdir(merged, 0o700)
-	}
-	if err != nil {
-		return err
-	}
-	m.replaced = map[string]bool{}
+	defer m.close()
 	m.variants = nil
+	merged := dirtree.NewMerger("")
+	isUnchanged := func(e *dirtree.Entry) bool {
+		return m.unchanged[path.Join(".", strings.TrimPrefix(e.Path, m.name))] != "" && !e.Mode.IsDir()
+	}
+	own := dirtree.EmptyDir("")
+	if m.own != nil {
+		var err error
+		if own, err = m.read(m.own.Digest()); err != nil {
+			return err
+		}
+	}
+	if _, err := merged.Add(".", own.Select(func(e *dirtree.Entry) bool { return !isUnchanged(e) }), nil); err != nil {
+		return err
+	}
 	for _, part := range m.parts {
-		dir := filepath.Join(tmp, "part")
-		if err := m.stagePart(ctx, part, dir); err != nil {
-			return err
+		tree, err := m.readPart(ctx, part)
+		if err == nil {
+			_, err = merged.Add(".", tree, func(e *dirtree.Entry) string { return m.addVariant(merged, e.Path, part.Rank) })
 		}
-		if err := m.removeReplacedFiles(merged, dir); err != nil {
-			return err
-		}
-		if err := arraymerge.Add(dir, merged, func(name string) error { return m.addVariant(dir, merged, name, part.Rank) }); err != nil {
-			return err
-		}
-		if err := os.RemoveAll(dir); err != nil {
+		if err != nil {
 			return err
 		}
 	}
-	if entries, _ := os.ReadDir(merged); len(entries) > 1 { // the output is a file, and has variants
-		return os.Rename(merged, dest)
-	}
-	return os.Rename(filepath.Join(merged, m.name), dest)
-}
-
-func (m *outputMerge) stagePart(ctx context.Context, part *pb.OutputPart, dir string) error {
-	digest, err := checkpoint.ParseDigest(part.GetContent().GetCheckpoint().GetManifestSha256())
-	if err != nil {
+	if _, err := merged.Add(".", own, nil); err != nil { // a part replaces a file that the first task has not written
 		return err
 	}
+	isBeside := func(variant string) bool { return !strings.Contains(variant, "/") }
+	if slices.ContainsFunc(m.variants, isBeside) { // the output is a file, and has variants
+		return merged.Extract(ctx, dest, dirtree.ExtractOptions{})
+	}
+	return merged.Sub(m.name).Extract(ctx, dest, dirtree.ExtractOptions{})
+}
+
+func (m *outputMerge) close() {
+	for _, c := range m.opened {
+		_ = c.Close() // nothing was written
+	}
+	m.opened = nil
+}
+
+func (m *outputMerge) readPart(ctx context.Context, part *pb.OutputPart) (tree *dirtree.Tree, err error) {
 	name := fmt.Sprintf("(the files of rank %d)", part.Rank)
-	err = m.results.manager.ReadStored(ctx, name, part.Content, func(*chunk.Content) error { return m.stage(ctx, digest, dir) })
-	if err != nil && !errors.Is(err, checkpoint.ErrNoSpace) {
-		return lostPartError{err}
-	}
-	return err
-}
-
-// stage copies content to the entry m.name of the new directory dir.
-func (m *outputMerge) stage(ctx context.Context, d chunk.Digest, dir string) error {
-	staged, err := m.results.manager.Store.StageFiles(ctx, d, dir, chunk.StageOptions{UID: -1, GID: -1, Access: chunk.ReadWrite})
-	if err != nil || filepath.Base(staged) == m.name {
-		return err
-	}
-	return os.Rename(staged, filepath.Join(dir, m.name))
-}
-
-// removeReplacedFiles removes the first task's unchanged files from mergedDir if partDir has the same paths.
-func (m *outputMerge) removeReplacedFiles(mergedDir, partDir string) error {
-	if len(m.unchanged) == 0 {
-		return nil
-	}
-	merged, err := os.OpenRoot(mergedDir)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = merged.Close() }()
-	top := filepath.Join(partDir, m.name)
-	return filepath.WalkDir(top, func(file string, _ fs.DirEntry, err error) error {
-		name := path.Join(".", strings.TrimPrefix(file, top))
-		if stamp := m.unchanged[name]; stamp != "" && stamp != dirStamp && !m.replaced[name] {
-			m.replaced[name] = true
-			_ = merged.Remove(path.Join(m.name, name)) // if the file stays, the part's file becomes a variant
+	err = m.results.manager.ReadStored(ctx, name, part.Content, func(c *chunk.Content) error {
+		// ReadStored can replace a damaged copy only now.
+		if err := m.results.manager.Store.Verify(ctx, c.Manifest().Digest()); err != nil {
+			return err
 		}
+		tree, err = m.read(c.Manifest().Digest())
 		return err
 	})
+	if err != nil && !errors.Is(err, checkpoint.ErrNoSpace) {
+		return nil, lostPartError{err}
+	}
+	return tree, err
 }
 
-// addVariant moves an entry of a rank's part next to the lower rank's entry of the same name. The suffix follows
-// the extension, so that a pattern such as *.safetensors matches only one copy of a file.
-func (m *outputMerge) addVariant(partDir, mergedDir, name string, rank int32) error {
-	variant := name
-	for {
-		if _, err := os.Lstat(filepath.Join(mergedDir, variant)); err != nil {
-			break
-		}
-		variant += fmt.Sprint(".rank-", rank)
+// read returns a directory that has the content under the output's name.
+func (m *outputMerge) read(d chunk.Digest) (*dirtree.Tree, error) {
+	c, err := m.results.manager.Store.Open(d)
+	if err != nil {
+		return nil, err
 	}
-	m.variants = append(m.variants, variant)
-	return os.Rename(filepath.Join(partDir, name), filepath.Join(mergedDir, variant))
+	m.opened = append(m.opened, c)
+	tree, err := dirtree.Read(c)
+	if err != nil {
+		return nil, err
+	}
+	dir := dirtree.NewMerger("")
+	for _, e := range tree.Entries {
+		e.Path = path.Join(m.name, e.Path)
+		dir.Put(e)
+	}
+	return &dir.Tree, nil
+}
+
+// addVariant returns a path next to the lower rank's entry of the same name. The suffix follows
+// the extension, so that a pattern such as *.safetensors matches only one copy of a file.
+func (m *outputMerge) addVariant(merged *dirtree.Merger, name string, rank int32) string {
+	for merged.Find(name) != nil {
+		name += fmt.Sprint(".rank-", rank)
+	}
+	m.variants = append(m.variants, name)
+	return name
 }
 
 // describeVariants returns a notice about the variants, or "" if the output has none.

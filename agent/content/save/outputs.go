@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -27,6 +28,7 @@ import (
 	"llmos/proto/util/ctxtime"
 	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 const (
@@ -88,7 +90,7 @@ func (res *Results) reportOutputs(ctx context.Context, a *pb.Assignment, pending
 	for i, p := range pending {
 		m := p.manifest
 		key := checkpoint.Key{Artifact: p.spec.GetArtifact(), Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
-		ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles()}
+		ref := checkpoint.NewRef(key, m)
 		ref.SavedMS = res.manager.Now().UnixMilli()
 		if err := res.manager.Store.PutRef(ref); err != nil {
 			return func(end exec.Exit) exec.Exit { return res.failForOutput(ctx, a, p.spec, err, end) }
@@ -134,7 +136,9 @@ var errOutputCorrupt = errors.New("the stored copy was found to be corrupt befor
 
 // outputSource is an open output.
 type outputSource struct {
-	chunk.Source
+	path        string          // relative to base
+	omit        map[string]bool // the paths, relative to base, that are not stored
+	verify      func() error    // see chunk.TreeSource
 	base        *taskfs.Dir
 	linked      *linkedRoot
 	isInHostDir bool // other tasks can have the same directory
@@ -152,7 +156,7 @@ func (res *Results) openOutput(a *pb.Assignment, out *pb.OutputSpec) (*outputSou
 		_ = base.Close() // nothing was written
 		return nil, err
 	}
-	src := &outputSource{Source: chunk.Source{Root: linked, Path: rel, OwnerUID: -1, Quiescent: true}, base: base, linked: linked}
+	src := &outputSource{path: rel, base: base, linked: linked}
 	src.isInHostDir = dir == site.Workdir(a) && dir != exec.HomeDir(site.TaskDir(a.GetTask().GetId()))
 	return src, nil
 }
@@ -171,20 +175,25 @@ func (res *Results) storeOutput(ctx context.Context, a *pb.Assignment, i int, wa
 	}
 	defer src.close()
 	if src.isInHostDir {
-		src.Verify = func() error { return res.checkLease(a, i) }
-		if src.Omit, err = res.selectOmittedFiles(ctx, a, i, src.base, src.Path); err != nil {
+		src.verify = func() error { return res.checkLease(a, i) }
+		if src.omit, err = res.selectOmittedFiles(ctx, a, i, src.base, src.path); err != nil {
 			return p, err
 		}
 	}
-	p.buildInputs = readBuildInputs(src.base, src.Path)
-	p.manifest, err = res.addOutput(ctx, p.spec, src.Source, warn)
+	p.buildInputs = readBuildInputs(src.base, src.path)
+	p.manifest, err = res.addOutput(ctx, p.spec, src, warn)
 	return p, err
 }
 
-func (res *Results) addOutput(ctx context.Context, out *pb.OutputSpec, src chunk.Source, warn func(string)) (*chunk.Manifest, error) {
+func (res *Results) addOutput(ctx context.Context, out *pb.OutputSpec, src *outputSource, warn func(string)) (*chunk.Manifest, error) {
 	return res.waitForSpace(ctx, out, warn, func() (*chunk.Manifest, error) {
-		src.OnCopied = newCopyReporter(out.GetPath(), res.manager.Now, warn)
-		return res.manager.Store.Add(ctx, src)
+		isOmitted := func(e *dirtree.ListedEntry) bool { return src.omit[e.SourcePath()] }
+		l, err := dirtree.Walk(ctx, src.linked, src.path, path.Base(src.path), dirtree.WalkOptions{Skip: isOmitted})
+		if err != nil {
+			return nil, err
+		}
+		o := dirtree.SaveOptions{Verify: src.verify, OnCopied: newCopyReporter(out.GetPath(), res.manager.Now, warn)}
+		return l.Save(ctx, res.manager.Store.Store, o)
 	})
 }
 
@@ -195,10 +204,8 @@ func (res *Results) waitForSpace(
 	deadline := res.manager.Now().Add(outputSpaceTimeout)
 	for {
 		m, err := add()
-		if err == nil && m.NumFiles() > maxOutputFiles {
-			res.manager.Store.Unpin(m.Digest())
-			return nil, fmt.Errorf("the output has %d files, and the limit is %d; put small files into archives",
-				m.NumFiles(), maxOutputFiles)
+		if err == nil {
+			return m, res.checkFileCount(m)
 		}
 		if !errors.Is(err, checkpoint.ErrNoSpace) || res.manager.Now().After(deadline) {
 			return m, err
@@ -213,7 +220,16 @@ func (res *Results) waitForSpace(
 	}
 }
 
-// newCopyReporter returns a chunk.Source.OnCopied that periodically passes the progress to report.
+// checkFileCount unpins an output that the servers would reject.
+func (res *Results) checkFileCount(m *chunk.Manifest) error {
+	if files, _ := dirtree.Measure(m); files > maxOutputFiles {
+		res.manager.Store.Unpin(m.Digest())
+		return fmt.Errorf("the output has %d files, and the limit is %d; put small files into archives", files, maxOutputFiles)
+	}
+	return nil
+}
+
+// newCopyReporter returns a chunk.TreeSource.OnCopied that periodically passes the progress to report.
 func newCopyReporter(output string, now func() time.Time, report func(text string)) func(bytes int64) {
 	var total int64
 	reported := now()

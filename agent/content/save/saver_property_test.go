@@ -20,6 +20,7 @@ import (
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // These constants name the ways in which a training script signals that a save is finished.
@@ -216,7 +217,7 @@ func (s *savingScript) runUntilKilled() (wasKilled bool) {
 func (s *savingScript) stagedFiles(c *pb.Checkpoint) map[string]string {
 	dest, err := os.MkdirTemp(s.manager.Site().TasksDir, "resume")
 	failOnError(s.t, err)
-	top, err := s.manager.Store.Stage(s.t.Context(), checkpoint.Digest(c.ManifestSha256), filepath.Join(dest, "to"), -1, -1, chunk.ReadOnly)
+	top, err := dirtree.Stage(s.t.Context(), s.manager.Store.Store, checkpoint.Digest(c.ManifestSha256), filepath.Join(dest, "to"), stageOptions)
 	failOnError(s.t, err)
 	files := map[string]string{}
 	failOnError(s.t, filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {
@@ -326,3 +327,5 @@ func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 		}
 	})
 }
+
+var stageOptions = dirtree.StageOptions{UID: -1, GID: -1, Access: chunk.ReadOnly}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -19,7 +18,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file stores the files that a task writes into its private working directory.
@@ -71,12 +70,12 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 		defer packages.Close()
 	}
 	lossNotice = joinNotices(lossNotice, packageNotice)
-	omitted, err := res.storeWithinLimits(ctx, a, excluded, packages, saving)
+	omitted, unreadable, err := res.storeWithinLimits(ctx, a, excluded, packages, saving)
 	hasOnlyShards := saves.isPending() && end.State != exec.Succeeded && omitted.Files == 0
 	isScratch := !end.OutputMissing && (omitted.Bytes > maxBatchBytes || hasOnlyShards && err == nil)
 	res.markStored(a, saves, outputs, isScratch)
 	res.settleParts(a, end)
-	if err == nil && omitted.Files+omitted.Unreadable == 0 && !saves.isPending() {
+	if err == nil && omitted.Files+len(unreadable) == 0 && !saves.isPending() {
 		res.markCopy(a)
 	}
 	if err != nil || omitted.Files > 0 && !res.isInterruptedSave(a, end, omitted) {
@@ -84,7 +83,7 @@ func (res *Results) SaveWrittenFiles(ctx context.Context, a *pb.Assignment, end 
 			res.manager.Log().Warn("failed to record that a task has unstored files", "task", a.GetTask().GetId(), "error", err)
 		}
 	}
-	return joinNotices(lossNotice, res.describeOmittedFiles(a, omitted, err))
+	return joinNotices(lossNotice, res.describeOmittedFiles(a, omitted, unreadable, err))
 }
 
 // scanPackages returns the changes that a shell or notebook has made to its environment, or a notice about
@@ -189,13 +188,14 @@ func (res *Results) isInterruptedSave(a *pb.Assignment, end exec.Exit, omitted c
 }
 
 // describeOmittedFiles returns the notice for a result of storeWithinLimits, or "".
-func (res *Results) describeOmittedFiles(a *pb.Assignment, omitted codecopy.Omitted, err error) string {
+func (res *Results) describeOmittedFiles(a *pb.Assignment, omitted codecopy.Omitted, unreadable []*dirtree.EntryError, err error) string {
 	what, why := "the written files are", fmt.Sprint("they could not be stored: ", err)
 	switch {
 	case err != nil:
-	case omitted.Files == 0 && omitted.Unreadable > 0:
-		return fmt.Sprintf("llmos did not store %s that the task's user cannot read, or whose name or depth is not supported; see %s on node %s",
-			humanize.Plural(omitted.Unreadable, "written path"), res.manager.Site().Workdir(a), res.manager.Site().NodeName)
+	case omitted.Files == 0 && len(unreadable) > 0:
+		return fmt.Sprintf("llmos did not store %s that the task's user cannot read, such as %q; see %s on node %s",
+			humanize.Plural(len(unreadable), "written path"), strings.TrimPrefix(unreadable[0].Path, codecopy.WrittenName+"/"),
+			res.manager.Site().Workdir(a), res.manager.Site().NodeName)
 	case omitted.Files == 0:
 		return ""
 	case a.GetTooManyArtifacts():
@@ -243,59 +243,46 @@ func storedPartPaths(a *pb.Assignment, end exec.Exit) (paths []string) {
 // storeWithinLimits stores the written files together with packages, which may be nil.
 func (res *Results) storeWithinLimits(
 	ctx context.Context, a *pb.Assignment, excluded []string, packages *envbuild.Changes, saving func(),
-) (codecopy.Omitted, error) {
-	task := a.GetTask()
-	written, err := codecopy.Scan(res.manager.Site().TaskDir(task.GetId()), excluded)
+) (_ codecopy.Omitted, unreadable []*dirtree.EntryError, err error) {
+	written, err := codecopy.Scan(ctx, res.manager.Site().TaskDir(a.GetTask().GetId()), excluded)
 	if err != nil {
-		return codecopy.Omitted{}, err
+		return codecopy.Omitted{}, nil, err
 	}
 	defer written.Close()
 	written.Limit(writtenFileLimits(a))
-	// If the user has deleted the restored files, an empty version must replace them.
-	if written.IsEmpty() && packages == nil && !slices.ContainsFunc(a.GetInputs(), taskdir.IsWrittenFilesInput) {
-		return written.Omitted, nil
+	if packages != nil {
+		written.Graft(taskconventions.WrittenPackagesDir, packages.Listing)
 	}
-	saving()
-	m, err := res.addWrittenFiles(ctx, written, packages, taskdir.IsInteractive(a))
+	// If the user has deleted the restored files, an empty version must replace them.
+	if !written.IsEmpty() || slices.ContainsFunc(a.GetInputs(), taskdir.IsWrittenFilesInput) {
+		saving()
+		err = res.storeWrittenFiles(ctx, a, written)
+	}
+	return written.OverLimit, written.Unreadable(), err
+}
+
+func (res *Results) storeWrittenFiles(ctx context.Context, a *pb.Assignment, written *codecopy.Written) error {
+	task := a.GetTask()
+	m, err := written.Save(ctx, res.manager.Store.Store, dirtree.SaveOptions{IsLive: true})
 	if err != nil {
-		return written.Omitted, err
+		return err
 	}
 	defer res.manager.Store.Unpin(m.Digest())
 	name := taskconventions.WrittenFilesArtifact(task.GetJobId(), a.GetJobSubmittedMs(), task.GetRank(), "")
-	key := checkpoint.Key{Artifact: name, Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
-	ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: res.manager.Now().UnixMilli()}
+	ref := checkpoint.NewRef(checkpoint.Key{Artifact: name, Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, m)
+	ref.SavedMS = res.manager.Now().UnixMilli()
 	if err := res.manager.Store.PutRef(ref); err != nil {
-		return written.Omitted, err
+		return err
 	}
-	waitForAck := res.manager.ReportOutput(ref, "", nil)
-	if !waitForAck(ctx) {
-		return written.Omitted, errOutputCorrupt
+	if waitForAck := res.manager.ReportOutput(ref, "", nil); !waitForAck(ctx) {
+		return errOutputCorrupt
 	}
-	return written.Omitted, nil
-}
-
-// addWrittenFiles adds a copy of the files to the store, and pins the content for the caller.
-func (res *Results) addWrittenFiles(
-	ctx context.Context, written *codecopy.Written, packages *envbuild.Changes, withLayout bool,
-) (*chunk.Manifest, error) {
-	size := written.Bytes()
-	if packages != nil {
-		size += packages.Bytes
-	}
-	return res.manager.Store.AddGenerated(ctx, "files", size, func(dest string) error {
-		if err := written.CopyTo(ctx, dest); err != nil || !withLayout {
-			return err
-		}
-		if err := written.WriteLayout(dest); err != nil || packages == nil {
-			return err
-		}
-		return packages.CopyTo(ctx, filepath.Join(dest, taskconventions.WrittenPackagesDir))
-	})
+	return nil
 }
 
 // ListWrittenFiles returns all files that the requested task has written, for a download. It
 // returns nil if the task has none. The caller must close the result.
-func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecopy.Written, error) {
+func (res *Results) ListWrittenFiles(ctx context.Context, req *pb.StoreWrittenFilesRequest) (*codecopy.Written, error) {
 	site := res.manager.Site()
 	dir, found := site.FindTaskDir(req.GetTaskId())
 	if !found {
@@ -314,11 +301,11 @@ func (res *Results) ListWrittenFiles(req *pb.StoreWrittenFilesRequest) (*codecop
 			return nil, nil
 		}
 	}
-	written, err := codecopy.Scan(dir, nil)
+	written, err := codecopy.Scan(ctx, dir, nil)
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s cannot list the files in %s: %w", site.NodeName, exec.HomeDir(dir), err)
 	}
-	if len(written.Files) == 0 {
+	if written.IsEmpty() {
 		written.Close()
 		return nil, nil
 	}
@@ -332,10 +319,4 @@ func (res *Results) LostPaths(taskID string) []string {
 		return nil
 	}
 	return exec.LostPaths(dir)
-}
-
-// AddWrittenFiles adds a copy of the listed files to the store, and pins the content for the
-// caller.
-func (res *Results) AddWrittenFiles(ctx context.Context, written *codecopy.Written) (*chunk.Manifest, error) {
-	return res.addWrittenFiles(ctx, written, nil, false)
 }

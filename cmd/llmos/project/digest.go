@@ -13,7 +13,7 @@ import (
 func (s *Snapshot) ContentDigest(ctx context.Context, keep func(name string) bool) ([]byte, error) {
 	const ownerExecutes = 0o100
 	sum := sha256.New()
-	for i, e := range listedEntries(s.Listing) {
+	for _, e := range s.Listing.Entries {
 		if e.Mode.IsDir() || keep != nil && !keep(e.Path) {
 			continue
 		}
@@ -24,7 +24,7 @@ func (s *Snapshot) ContentDigest(ctx context.Context, keep func(name string) boo
 		if e.Size == 0 {
 			continue
 		}
-		f, err := s.Listing.Open(i + 1)
+		f, err := e.Open()
 		if err != nil {
 			return nil, err
 		}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file tells a user's edits from the files that a job writes to the same directory.
@@ -31,7 +31,7 @@ func (c Change) IsSettings() bool { return slices.Contains(configExtensions, fil
 
 // Paths returns the paths of the snapshot's entries, relative to its directory.
 func (s *Snapshot) Paths() (names []string) {
-	for _, e := range listedEntries(s.Listing) {
+	for _, e := range s.Listing.Entries[1:] {
 		names = append(names, e.Path)
 	}
 	return names
@@ -48,7 +48,7 @@ func ChangesSince(dir string, names []string, since time.Time) (changes []Change
 		if err != nil || info.IsDir() {
 			continue
 		}
-		if changed := chunk.ChangeTime(file, info); changed.After(since) {
+		if changed := dirtree.ChangeTime(file, info); changed.After(since) {
 			changes = append(changes, Change{Path: name, Time: changed})
 		}
 	}

@@ -84,7 +84,7 @@ func (g *treeGenerator) writeIgnoreFile(file, dir string) {
 func snapshotFiles(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	_, s := listFiles(t, dir)
-	for _, e := range listedEntries(s.Listing) {
+	for _, e := range s.Listing.Entries[1:] {
 		if !e.Mode.IsDir() {
 			names = append(names, e.Path)
 		}

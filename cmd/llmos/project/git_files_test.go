@@ -135,7 +135,7 @@ func TestSnapshotKeepsEmptyDirectoriesThatAreNotIgnored(t *testing.T) {
 	dir := writeAndCommitFiles(t, "", ".gitignore", "*.log\nbuild/\n", IgnoreFile, "!build/**/*.h\n")
 	_, s := listFiles(t, writeTree(t, dir, "logs/a.log", "", "build/obj/a.o", ""))
 	var dirs []string
-	for _, e := range listedEntries(s.Listing) {
+	for _, e := range s.Listing.Entries[1:] {
 		if e.Mode.IsDir() {
 			dirs = append(dirs, e.Path)
 		}

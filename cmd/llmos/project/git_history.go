@@ -1,6 +1,7 @@
 package project
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file copies the repository of a project, for a workspace.
@@ -23,43 +24,25 @@ func HasGitHistory(dir string) (has bool, top string) {
 	return top == dir, top
 }
 
-// ArchiveGitHistory writes the .git directory of the work tree dir into the existing directory dest, in the
-// format of package dirarchive. prefix is the path of the work tree in the archive. The archive also has the
-// parts of the work tree that git needs and that a snapshot lacks; see copyGitLinks.
-func ArchiveGitHistory(ctx context.Context, dir, prefix, dest string) error {
+// ListGitHistory adds the .git directory of the work tree dir to a listing, in which prefix is the path of the work
+// tree. It also adds the parts of the work tree that git needs and that a snapshot lacks; see copyGitLinks. The listing
+// reads from the empty directory scratch.
+func ListGitHistory(ctx context.Context, dir, scratch string, l *dirtree.Listing, prefix string) error {
 	dir = realPath(dir)
-	if err := archiveGitLinks(ctx, dir, prefix, dest); err != nil {
-		return err
-	}
-	gitDir := filepath.Join(dir, ".git")
-	if !isSelfContained(gitDir) {
-		clone, err := os.MkdirTemp("", "llmos-git-")
-		if err != nil {
-			return err
+	add := func(from, to string) error {
+		// The lock of a running git command would block the copy forever.
+		isLock := func(e *dirtree.ListedEntry) bool { return e.Mode.IsRegular() && strings.HasSuffix(e.Path, ".lock") }
+		files, err := dirtree.Walk(ctx, dirtree.Local(from), ".", l.Name, dirtree.WalkOptions{Skip: isLock})
+		if err == nil {
+			l.Graft(to, files)
 		}
-		defer os.RemoveAll(clone)
-		if err := cloneRepository(ctx, dir, clone); err != nil {
-			return fmt.Errorf("cannot clone the repository: %w", err)
-		}
-		gitDir = filepath.Join(clone, ".git")
-	}
-	root, err := os.OpenRoot(gitDir)
-	if err != nil {
 		return err
 	}
-	defer root.Close()
-	// The lock of a running git command would block the copy forever.
-	isNoLock := func(name string, _ fs.FileInfo) bool { return !strings.HasSuffix(name, ".lock") }
-	return dirarchive.WriteDir(ctx, root, dirarchive.WalkOptions{Prefix: path.Join(prefix, ".git"), Include: isNoLock}, dest)
-}
-
-func archiveGitLinks(ctx context.Context, dir, prefix, dest string) error {
-	tmp, err := os.MkdirTemp("", "llmos-links-")
-	if err != nil {
+	linksDir := filepath.Join(scratch, "links")
+	if err := os.Mkdir(linksDir, 0o755); err != nil {
 		return err
 	}
-	defer os.RemoveAll(tmp)
-	links, err := os.OpenRoot(tmp)
+	links, err := os.OpenRoot(linksDir)
 	if err != nil {
 		return err
 	}
@@ -67,11 +50,18 @@ func archiveGitLinks(ctx context.Context, dir, prefix, dest string) error {
 	if err := copyGitLinks(ctx, dir, ".", links); err != nil {
 		return err
 	}
-	return dirarchive.WriteDir(ctx, links, dirarchive.WalkOptions{Prefix: prefix}, dest)
+	gitDir := filepath.Join(dir, ".git")
+	if !isSelfContained(gitDir) {
+		if err := cloneRepository(ctx, dir, scratch); err != nil {
+			return fmt.Errorf("cannot clone the repository: %w", err)
+		}
+		gitDir = filepath.Join(scratch, ".git")
+	}
+	return cmp.Or(add(linksDir, prefix), add(gitDir, path.Join(prefix, ".git")))
 }
 
 // copyGitLinks copies the tracked symbolic links and the .git files of submodules into dest. A snapshot
-// replaces a link with a copy of its target, which git reports as a change. repository is relative to top.
+// omits some links, which git reports as a change. repository is relative to top.
 func copyGitLinks(ctx context.Context, top, repository string, dest *os.Root) error {
 	out, err := Git(ctx, filepath.Join(top, repository), "ls-files", "-z", "--stage")
 	if err != nil {

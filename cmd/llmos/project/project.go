@@ -13,7 +13,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // Request selects a project.
@@ -143,20 +143,15 @@ func (p *Project) list(ctx context.Context, dir string, o Options) (*Snapshot, e
 
 // has reports whether the snapshot has the file name, which may be below a link to a directory.
 func (s *Snapshot) has(name string) bool {
-	for i := range s.Listing.Len() {
-		e := s.Listing.EntryAt(i)
-		if at := strings.TrimPrefix(e.Path, chunk.SnapshotName+"/"); at == name && !e.Mode.IsDir() || e.Link != "" && envspec.IsBelow(name, at) {
-			return true
-		}
-	}
-	return false
+	e, _ := dirtree.Resolve(name, s.Listing.Find)
+	return e != nil && !e.Mode.IsDir()
 }
 
 // Names returns the paths of the snapshot's files and links.
 func (s *Snapshot) Names() (names []string) {
-	for i := range s.Listing.Len() {
-		if e := s.Listing.EntryAt(i); !e.Mode.IsDir() {
-			names = append(names, strings.TrimPrefix(e.Path, chunk.SnapshotName+"/"))
+	for _, e := range s.Listing.Entries {
+		if !e.Mode.IsDir() {
+			names = append(names, e.Path)
 		}
 	}
 	return names
@@ -210,12 +205,12 @@ func (p *Project) treeName(file string) string { return relativeName(p.reference
 func (p *Project) buildTree() envspec.Tree {
 	t := envspec.NewTree()
 	add := func(s *Snapshot, dir string) {
-		for i := 0; s != nil && i < s.Listing.Len(); i++ {
-			e := s.Listing.EntryAt(i)
-			if name := path.Join(dir, strings.TrimPrefix(e.Path, chunk.SnapshotName+"/")); e.Link != "" {
+		for i := 0; s != nil && i < len(s.Listing.Entries); i++ {
+			e := s.Listing.Entries[i]
+			if name := path.Join(dir, e.Path); e.Mode.IsRegular() || e.Link != "" && s.has(e.Path) {
+				t.Files[name] = e.DiskPath()
+			} else if e.Link != "" {
 				t.Links[name] = e.Link
-			} else if !e.Mode.IsDir() {
-				t.Files[name] = s.Listing.DiskPath(i)
 			}
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"maps"
+	"os"
 	"path"
 	"runtime"
 	"slices"
@@ -11,7 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file has the checks that need the complete listing of a snapshot.
@@ -19,7 +20,6 @@ import (
 const (
 	lfsPointerPrefix = "version https://git-lfs.github.com/spec/v1"
 	maxReaders       = 8
-	maxLinkHops      = 40 // as on Linux
 )
 
 // omittedLink is a link that a snapshot omits, because its target is excluded.
@@ -28,21 +28,11 @@ type omittedLink struct {
 	include string // the path that a ! line must name to include the link
 }
 
-// listedEntries returns the entries below the root of l, with paths relative to that root.
-func listedEntries(l *chunk.Listing) []chunk.ListingEntry {
-	entries := make([]chunk.ListingEntry, l.Len()-1)
-	for i := range entries {
-		entries[i] = l.EntryAt(i + 1)
-		entries[i].Path = entries[i].Path[len(chunk.SnapshotName)+1:]
-	}
-	return entries
-}
-
-// review returns the entries of l that stay in the snapshot, by path. It removes credentials, links
+// review returns the entries that stay in the snapshot, by path. It removes credentials, links
 // without a target, and the excluded directories in which the walk found nothing to include.
-func (s *selector) review(l *chunk.Listing, entries []chunk.ListingEntry) map[string]*chunk.ListingEntry {
-	kept := make(map[string]*chunk.ListingEntry, len(entries))
-	for i, content := range s.inspectFiles(l, entries) {
+func (s *selector) review(entries []*dirtree.ListedEntry) map[string]*dirtree.Entry {
+	kept := make(map[string]*dirtree.Entry, len(entries))
+	for i, content := range s.inspectFiles(entries) {
 		name := entries[i].Path
 		if content == credentialContent && !s.named[name] {
 			s.snapshot.Credentials = append(s.snapshot.Credentials, name)
@@ -51,7 +41,7 @@ func (s *selector) review(l *chunk.Listing, entries []chunk.ListingEntry) map[st
 		if content == lfsPointerContent {
 			s.snapshot.lfsPointers = append(s.snapshot.lfsPointers, name)
 		}
-		kept[name] = &entries[i]
+		kept[name] = &entries[i].Entry
 	}
 	slices.Sort(s.snapshot.Credentials)
 	for again := true; again; {
@@ -73,7 +63,7 @@ const (
 )
 
 // inspectFiles returns the kind of each entry's content. It reads only small files.
-func (s *selector) inspectFiles(l *chunk.Listing, entries []chunk.ListingEntry) []contentKind {
+func (s *selector) inspectFiles(entries []*dirtree.ListedEntry) []contentKind {
 	kinds := make([]contentKind, len(entries))
 	var next atomic.Int64
 	var readers sync.WaitGroup
@@ -81,8 +71,8 @@ func (s *selector) inspectFiles(l *chunk.Listing, entries []chunk.ListingEntry) 
 		readers.Go(func() {
 			buffer := make([]byte, maxKeyFileBytes)
 			for i := int(next.Add(1) - 1); i < len(entries) && s.ctx.Err() == nil; i = int(next.Add(1) - 1) {
-				if e := &entries[i]; e.Size > 0 && mayContainCredential(e.Path, e.Size) {
-					kinds[i] = inspectFile(l, i+1, e.Path, buffer[:e.Size])
+				if e := entries[i]; e.Size > 0 && mayContainCredential(e.Path, e.Size) {
+					kinds[i] = inspectFile(e, buffer[:e.Size])
 				}
 			}
 		})
@@ -91,15 +81,15 @@ func (s *selector) inspectFiles(l *chunk.Listing, entries []chunk.ListingEntry) 
 	return kinds
 }
 
-func inspectFile(l *chunk.Listing, index int, name string, buffer []byte) contentKind {
-	f, err := l.Open(index)
+func inspectFile(e *dirtree.ListedEntry, buffer []byte) contentKind {
+	f, err := e.Open()
 	if err != nil {
 		return ordinaryContent // the upload reports a file that cannot be read
 	}
 	defer f.Close()
 	n, _ := io.ReadFull(f, buffer)
 	switch data := buffer[:n]; {
-	case containsCredential(name, data):
+	case containsCredential(e.Path, data):
 		return credentialContent
 	case bytes.HasPrefix(data, []byte(lfsPointerPrefix)) && bytes.Contains(data, []byte("\noid sha256:")):
 		return lfsPointerContent
@@ -107,7 +97,7 @@ func inspectFile(l *chunk.Listing, index int, name string, buffer []byte) conten
 	return ordinaryContent
 }
 
-func (s *selector) removeEmptyOptionalDirs(entries []chunk.ListingEntry, kept map[string]*chunk.ListingEntry) {
+func (s *selector) removeEmptyOptionalDirs(entries []*dirtree.ListedEntry, kept map[string]*dirtree.Entry) {
 	if len(s.optional) == 0 {
 		return
 	}
@@ -121,25 +111,36 @@ func (s *selector) removeEmptyOptionalDirs(entries []chunk.ListingEntry, kept ma
 	}
 }
 
-// removeLinksWithoutTarget removes the links whose target is not kept, and reports whether it
+// removeLinksWithoutTarget removes the links whose target exists and is not kept, and reports whether it
 // removed a link.
-func (s *selector) removeLinksWithoutTarget(entries []chunk.ListingEntry, kept map[string]*chunk.ListingEntry) (removed bool) {
+func (s *selector) removeLinksWithoutTarget(entries []*dirtree.ListedEntry, kept map[string]*dirtree.Entry) (removed bool) {
+	find := func(name string) *dirtree.Entry {
+		if name == "." {
+			return &s.snapshot.Listing.Entries[0].Entry
+		}
+		return kept[name]
+	}
 	for _, e := range entries {
 		target, isInternal := s.links[e.Path]
 		if !isInternal && e.Link == "" || kept[e.Path] == nil {
 			continue
 		}
+		if e.Link != "" && !dirtree.IsInnerLink(e.Path, e.Link) {
+			s.snapshot.Unsupported = append(s.snapshot.Unsupported, e.Path)
+			delete(kept, e.Path)
+			continue
+		}
 		missing := target
-		if !isInternal || kept[target] != nil {
-			if missing = findMissingTarget(e.Path, kept); missing == "" {
+		if !isInternal || kept[target] != nil || target == "." {
+			if _, missing = dirtree.Resolve(e.Path, find); missing == "" || s.isBroken(e.Path) {
 				continue
 			}
 		}
-		if e.Mode.IsRegular() {
+		if isFile(s.diskPath(e.Path)) {
 			missing = e.Path // a ! line for a link to a file uploads a copy of the file
 		}
 		if delete(kept, e.Path); e.Mode.IsDir() {
-			maps.DeleteFunc(kept, func(name string, _ *chunk.ListingEntry) bool { return strings.HasPrefix(name, e.Path+"/") })
+			maps.DeleteFunc(kept, func(name string, _ *dirtree.Entry) bool { return strings.HasPrefix(name, e.Path+"/") })
 		}
 		s.snapshot.omittedLinks = append(s.snapshot.omittedLinks, omittedLink{name: e.Path, include: missing})
 		removed = true
@@ -147,23 +148,7 @@ func (s *selector) removeLinksWithoutTarget(entries []chunk.ListingEntry, kept m
 	return removed
 }
 
-// findMissingTarget follows the links in name as a node would. It returns the path that kept lacks,
-// or "" if name resolves.
-func findMissingTarget(name string, kept map[string]*chunk.ListingEntry) string {
-	resolved, rest := "", name
-	for hops := 0; rest != "" && rest != "."; {
-		var element string
-		element, rest, _ = strings.Cut(rest, "/")
-		next := path.Join(resolved, element)
-		switch e := kept[next]; {
-		case e == nil, hops > maxLinkHops:
-			return path.Join(next, rest)
-		case e.Link == "":
-			resolved = next
-		default:
-			resolved, rest = "", path.Join(resolved, e.Link, rest)
-			hops++
-		}
-	}
-	return ""
+func (s *selector) isBroken(link string) bool {
+	_, err := os.Stat(s.diskPath(link))
+	return err != nil
 }

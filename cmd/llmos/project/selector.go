@@ -247,7 +247,7 @@ func (s *selector) admitFile(parent *directory, e *entry) bool {
 	case !e.own.named && (parent.credential || hasCredentialName(e)):
 		s.snapshot.Credentials = append(s.snapshot.Credentials, e.name)
 		return false
-	case !e.mode.IsRegular():
+	case !e.mode.IsRegular() && e.mode&fs.ModeSymlink == 0:
 		s.snapshot.Unsupported = append(s.snapshot.Unsupported, e.name)
 		return false
 	}
@@ -257,7 +257,7 @@ func (s *selector) admitFile(parent *directory, e *entry) bool {
 	if e.own.named {
 		s.named[e.name] = true
 	}
-	// A link to a file is uploaded as a copy of its target, so the target must not be excluded.
+	// A link to an excluded file would be uploaded as a copy of that file.
 	if e.internalTarget != "" && !e.own.named && !required && s.canInclude(e.internalTarget) {
 		s.links[e.name] = e.internalTarget
 	}

@@ -3,7 +3,6 @@ package project
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -16,6 +15,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // Limits of a snapshot. Every task gets its own copy, so data belongs in an input.
@@ -25,15 +25,12 @@ const (
 	maxPathsInError = 5
 )
 
-// minCachedBytes is the size below which a snapshot is always read completely.
-const minCachedBytes = 1 << 20
-
 // Snapshot is the selection of a directory's files that is uploaded with a job.
 type Snapshot struct {
-	Listing      *chunk.Listing
+	Listing      *dirtree.Listing
 	Files, Bytes int64
 	Credentials  []string // omitted paths that look like credentials
-	Unsupported  []string // omitted broken links, sockets, pipes and devices
+	Unsupported  []string // omitted links that lead nowhere, sockets, pipes and devices
 	Forced       []string // required files that git ignores
 
 	ignored         []string // the topmost paths that ignore rules omit; a directory ends in a slash
@@ -47,11 +44,21 @@ type Snapshot struct {
 // Hash builds the snapshot's manifest. It reads only the files that have changed since this user last
 // hashed the directory. If onRead is not nil, onRead receives the size of each read.
 func (s *Snapshot) Hash(ctx context.Context, onRead func(bytes int64)) (*chunk.LocalFiles, error) {
-	var cacheDir string
-	if dir, err := os.UserCacheDir(); err == nil && s.Bytes >= minCachedBytes {
-		cacheDir = filepath.Join(dir, "llmos", "hashes")
+	files, err := s.Listing.Hash(ctx, onRead)
+	if err != nil {
+		return nil, err
 	}
-	return chunk.HashEditedListing(ctx, s.Listing, cacheDir, onRead)
+	return files, checkReadable(s.Listing)
+}
+
+// checkReadable returns an error if a listing lacks a file, because a job may need any part of its code.
+func checkReadable(l *dirtree.Listing) error {
+	if unreadable := l.Unreadable(); len(unreadable) > 0 {
+		name := strings.TrimPrefix(unreadable[0].Path, chunk.SnapshotName+"/")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot upload the working directory: cannot read %s: %w", name, unreadable[0].Err).
+			Hint("grant access with chmod u+rX, or add the path to %s", IgnoreFile)
+	}
+	return nil
 }
 
 // Notices returns a message for each kind of omission that the user should know about.
@@ -79,7 +86,7 @@ func (s *Snapshot) Notices() []string {
 		}
 		add("not uploading links whose targets are excluded: %s; to upload %s, add the line !/%s to %s", names, names[0], escapePattern(s.omittedLinks[0].include), IgnoreFile)
 	}
-	add("not uploading broken links and special files: %s", s.Unsupported)
+	add("not uploading special files, and links to missing paths outside the directory: %s", s.Unsupported)
 	add("uploading files that git ignores, because the job needs them: %s", s.Forced)
 	add("uploading empty directories for submodules that are not initialized: %s; to get their files, run: git submodule update --init --recursive", s.emptySubmodules)
 	add("uploading Git LFS pointers instead of the files' content: %s; to get the content, run: git lfs pull", s.lfsPointers)
@@ -124,19 +131,19 @@ func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
 	}
 	selector := newSelector(ctx, dir, o)
 	s := selector.snapshot
-	entries, err := s.list(ctx, dir, selector.skip)
+	var err error
+	s.Listing, err = dirtree.Local(dir).Walk(ctx, chunk.SnapshotName, selector.skip)
 	if err := cmp.Or(selector.err, err); err != nil {
 		return nil, err
 	}
-	if !selector.truncated {
-		// The review needs the sizes from the listing. It rarely removes an entry, so a second walk
-		// in that case costs less than a second stat call for every file.
-		if kept := selector.review(s.Listing, entries); len(kept) < len(entries) {
-			if entries, err = s.list(ctx, dir, func(name string, _ bool) bool { return kept[name] == nil }); err != nil {
-				return nil, err
-			}
-		}
+	if err := checkReadable(s.Listing); err != nil {
+		return nil, err
 	}
+	if !selector.truncated {
+		kept := selector.review(s.Listing.Entries[1:])
+		s.Listing.Keep(func(e *dirtree.ListedEntry) bool { return kept[e.Path] != nil })
+	}
+	entries := s.Listing.Entries[1:]
 	sizes := map[string]usage{}
 	for _, e := range entries {
 		if e.Mode.IsRegular() {
@@ -150,18 +157,6 @@ func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
 		return s, tooLargeError(dir, sizes, s.Bytes > o.MaxBytes, o.MaxBytes)
 	}
 	return s, ctx.Err()
-}
-
-// list sets s.Listing to the paths in dir that skip does not reject, and returns their entries.
-func (s *Snapshot) list(ctx context.Context, dir string, skip func(name string, isDir bool) bool) (entries []chunk.ListingEntry, err error) {
-	s.Listing, err = chunk.ListTree(ctx, dir, chunk.SnapshotName, skip)
-	if unsupported, ok := errors.AsType[*chunk.UnsupportedFileError](err); ok {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot upload the working directory: %w", unsupported).Hint("add the path to %s", IgnoreFile)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return listedEntries(s.Listing), nil
 }
 
 type usage struct{ entries, bytes int64 }

@@ -11,7 +11,6 @@ import (
 
 	"llmos/server/gateway/routes"
 	"llmos/transport"
-	"llmos/transport/chunk"
 )
 
 // writeTree creates files from pairs of a name and a content, in a new directory if dir is empty.
@@ -47,9 +46,9 @@ func listFiles(t *testing.T, dir string, required ...string) (files string, s *S
 		t.Fatal(err)
 	}
 	var names []string
-	for i := range s.Listing.Len() {
-		if e := s.Listing.EntryAt(i); !e.Mode.IsDir() && !strings.HasSuffix(e.Path, "ignore") {
-			names = append(names, strings.TrimPrefix(e.Path, chunk.SnapshotName+"/"))
+	for _, e := range s.Listing.Entries {
+		if !e.Mode.IsDir() && !strings.HasSuffix(e.Path, "ignore") {
+			names = append(names, e.Path)
 		}
 	}
 	return strings.Join(names, " "), s
@@ -145,14 +144,17 @@ func TestSnapshotOmitsCredentialsUnlessIncluded(t *testing.T) {
 	}
 }
 
-func TestSnapshotFollowsLinksAndOmitsBrokenOnes(t *testing.T) {
+func TestSnapshotKeepsInnerLinksAndFollowsOthers(t *testing.T) {
 	dir, outside := writeTree(t, "", "a", "1"), writeTree(t, "", "b", "22")
-	if err := errors.Join(os.Symlink(outside, filepath.Join(dir, "linked")), os.Symlink("missing", filepath.Join(dir, "broken"))); err != nil {
-		t.Fatal(err)
+	for name, target := range map[string]string{"linked": outside, "inner": "a", "later": "missing", "broken": outside + "/missing"} {
+		if err := os.Symlink(target, filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
 	}
-	if files, s := listFiles(t, dir); files != "a linked/b" || s.Bytes != 3 || !slices.Equal(s.Unsupported, []string{"broken"}) {
-		t.Errorf("the snapshot has %q with %d bytes and omits %v, want \"a linked/b\" with 3 bytes and only the broken link omitted",
-			files, s.Bytes, s.Unsupported)
+	const want = "a inner later linked/b"
+	if files, s := listFiles(t, dir); files != want || s.Bytes != 3 || !slices.Equal(s.Unsupported, []string{"broken"}) {
+		t.Errorf("the snapshot has %q with %d bytes and omits %v, want %q with 3 bytes and only the broken link omitted",
+			files, s.Bytes, s.Unsupported, want)
 	}
 }
 

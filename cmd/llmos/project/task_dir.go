@@ -93,7 +93,7 @@ func (t *TaskDir) ignores(name string, isDir bool) bool {
 
 // Changes returns the paths that the task has created, changed or deleted. s is a snapshot of t.Root.
 func (t *TaskDir) Changes(s *Snapshot) (names []string) {
-	for _, e := range listedEntries(s.Listing) {
+	for _, e := range s.Listing.Entries[1:] {
 		if !t.isUnchanged(e.Path) {
 			names = append(names, e.Path)
 		}

@@ -21,6 +21,7 @@ import (
 	"llmos/test/bench/weights"
 	"llmos/transport"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/swarm"
 )
 
@@ -255,12 +256,8 @@ func serveCheckpointsMain(args []string) error {
 	if err != nil {
 		return err
 	}
-	root, err := os.OpenRoot(files)
-	if err != nil {
-		return err
-	}
 	for _, dir := range args[1:] {
-		manifest, err := m.store.Add(context.Background(), chunk.Source{Root: root, Path: filepath.Base(dir), OwnerUID: -1})
+		manifest, err := dirtree.SavePath(context.Background(), m.store, filepath.Join(files, filepath.Base(dir)), dirtree.SaveOptions{})
 		if err != nil {
 			return err
 		}

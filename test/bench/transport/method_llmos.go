@@ -15,6 +15,7 @@ import (
 	"llmos/server/keyring"
 	"llmos/transport"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/swarm"
 )
 
@@ -136,11 +137,7 @@ func serveLLMOS(addr, file string) error {
 	if err != nil {
 		return err
 	}
-	root, err := os.OpenRoot(filepath.Dir(file))
-	if err != nil {
-		return err
-	}
-	manifest, err := m.store.Add(context.Background(), chunk.Source{Root: root, Path: filepath.Base(file), OwnerUID: -1})
+	manifest, err := dirtree.SavePath(context.Background(), m.store, file, dirtree.SaveOptions{})
 	if err != nil {
 		return err
 	}
@@ -186,7 +183,8 @@ func fetchLLMOS(kind string) func(addr, into string) error {
 		if err := m.swarm.Fetch(context.Background(), swarm.FetchRequest{Ticket: ticket, Sources: []swarm.Source{{NodeID: "source", Addr: addr}}}); err != nil {
 			return err
 		}
-		staged, err := m.store.StageFiles(context.Background(), d, filepath.Join(dir, "task"), chunk.StageOptions{UID: nobodyID, GID: nobodyID, Access: chunk.ReadOnly, RequestedAt: began})
+		o := dirtree.StageOptions{UID: nobodyID, GID: nobodyID, Access: chunk.ReadOnly, RequestedAt: began}
+		staged, err := dirtree.Stage(context.Background(), m.store, d, filepath.Join(dir, "task"), o)
 		if err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/test/harness/wait"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // describeTree is a script that prints the names, modes and checksums in the working directory.
@@ -23,7 +23,7 @@ func forEachSnapshotFormat(t *testing.T, test func(*testing.T, *laptop)) {
 	for name, files := range map[string]int{"plain": 20, "packed": 400} {
 		t.Run(name, func(t *testing.T) {
 			l := startLaptop(t, 1)
-			if !chunk.HasReliableChangeTimes(l.dir) {
+			if !dirtree.HasReliableChangeTimes(l.dir) {
 				t.Skip("the file system has no reliable change times")
 			}
 			l.env = append(l.env, "XDG_CACHE_HOME="+t.TempDir())

@@ -14,8 +14,8 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
-	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 	"llmos/transport/extstore"
 	"llmos/transport/savetree"
 )
@@ -54,7 +54,7 @@ command reads from a store and needs no cluster.`,
 				return err
 			}
 			if o.store.location != "" {
-				return pullFromStore(cmd.Context(), a, o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &DataPullFlags{Force: o.force, tree: o.tree}, dest)
+				return pullFromStore(cmd.Context(), a, o.store.location, extstore.Query{Queue: o.store.queue, Job: ref.Job, Number: ref.Step}, &pullFlags{force: o.force, tree: o.tree}, dest)
 			}
 			return pullCheckpoint(cmd.Context(), a, &o, ref, dest)
 		},
@@ -92,7 +92,7 @@ func pullCheckpoint(ctx context.Context, a *clibase.App, o *checkpointPullFlags,
 		}
 		parts = append(parts, p)
 	}
-	return s.DiagnoseError(pullParts(ctx, a, parts, &DataPullFlags{Force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
+	return s.DiagnoseError(pullParts(ctx, a, parts, &pullFlags{force: o.force, tree: o.tree}, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc {
 		return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 			return s.ReadContent(ctx, &pb.ReadContentRequest{CheckpointJob: list.JobId, ManifestSha256: p.ManifestSha256, Index: list.Index, Manifest: manifest, Chunks: chunks})
 		}
@@ -100,7 +100,7 @@ func pullCheckpoint(ctx context.Context, a *clibase.App, o *checkpointPullFlags,
 }
 
 // pullParts downloads the parts of a checkpoint into dest, and prints their paths.
-func pullParts(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *DataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+func pullParts(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *pullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
 	if parts[0].Tree != nil {
 		return pullTree(ctx, a, parts, flags, dest, reader)
 	}
@@ -112,42 +112,41 @@ func pullParts(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flag
 		if len(parts) > 1 {
 			dir = rankDir(dest, p.Rank)
 		}
-		if err := pullCheckpointContent(ctx, a, p.ManifestSha256, reader(p), flags, dir, p.Name); err != nil {
+		content, err := clienttransfer.OpenRemote(ctx, p.ManifestSha256, clienttransfer.Source{Read: reader(p)})
+		if err != nil {
+			return err
+		}
+		tree, err := dirtree.Read(content)
+		if err == nil {
+			err = pullInto(ctx, a, tree, flags, dir, otherDirectoryHint)
+		}
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+const otherDirectoryHint = "name another directory"
+
 func rankDir(dest string, rank int32) string {
 	return filepath.Join(dest, "rank-"+strconv.Itoa(int(rank)))
 }
 
-func pullCheckpointContent(ctx context.Context, a *clibase.App, digest []byte, read clienttransfer.OpenStreamFunc, flags *DataPullFlags, dir, name string) error {
-	if err := chunk.CheckLocalName(name); err != nil || filepath.Base(name) != name { // anyone with access to a store can write the name
-		return clibase.InvalidInputf("the name %q is not valid on this machine", name)
-	}
-	return pullContent(ctx, a, digest, contentSource{read: read}, flags, dir, name, "name another directory")
-}
-
 // pullTree implements pullParts for a checkpoint directory.
-func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *DataPullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
-	var readers []clienttransfer.TreePart
+func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags *pullFlags, dest string, reader func(*pb.StoredPart) clienttransfer.OpenStreamFunc) error {
+	tree := &clienttransfer.Tree{}
 	for _, p := range parts {
-		readers = append(readers, clienttransfer.TreePart{Digest: p.ManifestSha256, Read: reader(p)})
-	}
-	tree, err := clienttransfer.OpenTree(ctx, readers)
-	if err != nil {
-		return err
+		if err := tree.Add(ctx, p.ManifestSha256, clienttransfer.Source{Read: reader(p)}); err != nil {
+			return err
+		}
 	}
 	pull := func(tree *clienttransfer.Tree, merged *savetree.Index, top, dir string) error {
-		view, err := tree.View(merged, top)
+		files, err := merged.Tree(tree.Parts, top)
 		if err != nil {
 			return err
 		}
-		reportOmittedLinks(a, merged, top)
-		digest := view.Manifest.Digest()
-		return pullCheckpointContent(ctx, a, digest[:], view.Read, flags, dir, view.Manifest.Name())
+		return pullInto(ctx, a, files, flags, dir, otherDirectoryHint)
 	}
 	leader := max(slices.IndexFunc(parts, func(p *pb.StoredPart) bool { return len(p.Tree.GetMembers()) > 0 }), 0)
 	merged := savetree.Merge(tree.Indexes, leader, parts[leader].Rank)
@@ -171,17 +170,6 @@ func pullTree(ctx context.Context, a *clibase.App, parts []*pb.StoredPart, flags
 		}
 	}
 	return nil
-}
-
-// reportOmittedLinks lists the links below top that a download cannot represent as files. An empty top is the whole tree.
-func reportOmittedLinks(a *clibase.App, merged *savetree.Index, top string) {
-	for _, f := range merged.OtherLinks() {
-		if top != "" && !savetree.IsWithin(f.Path, top) {
-			continue
-		}
-		a.Eprintf("the download omits the symbolic link %s, which points to %s\n", clibase.SanitizeLine(f.Path),
-			clibase.SanitizeLine(f.Link))
-	}
 }
 
 // FindCheckpointOnDisk returns the good checkpoint at a step. Step 0 selects the latest checkpoint.

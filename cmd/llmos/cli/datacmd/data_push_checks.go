@@ -13,6 +13,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 // This file checks that the flags of `llmos data push` apply to the data and the artifact.
@@ -65,7 +66,7 @@ func verifyLocalChecksum(ctx context.Context, path string, files *chunk.LocalFil
 // apply only inside a directory.
 func rejectExcludedFile(path string, files *chunk.LocalFiles, exclude []string) error {
 	top := files.Manifest().Entries[0]
-	skip, err := chunk.NewExcludeFilter(exclude)
+	skip, err := dirtree.NewExcludeFilter(exclude)
 	if skip != nil && !top.Dir && skip(top.Path, false) {
 		return clibase.InvalidInputf("--exclude matches %s, which is the only file to push", path).
 			Hint("push another path, or change --exclude")

@@ -7,7 +7,7 @@ import (
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/project"
 	"llmos/proto/util/humanize"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // pushFilter selects the paths that `llmos data push` omits: those that match --exclude, and credentials.
@@ -20,13 +20,13 @@ type pushFilter struct {
 }
 
 func newPushFilter(exclude []string) (*pushFilter, error) {
-	isExcluded, err := chunk.NewExcludeFilter(exclude)
+	isExcluded, err := dirtree.NewExcludeFilter(exclude)
 	if err != nil {
 		return nil, clibase.InvalidInputf("%w", err).At("--exclude", 0).
 			Hint("use .gitignore patterns, such as '*.bin', checkpoints/ or /data/raw")
 	}
 	// The last matching pattern decides, so a negated --exclude includes a credential.
-	isCredential, err := chunk.NewExcludeFilter(slices.Concat(project.CredentialNames, exclude))
+	isCredential, err := dirtree.NewExcludeFilter(slices.Concat(project.CredentialNames, exclude))
 	return &pushFilter{isExcluded: isExcluded, isCredential: isCredential}, err
 }
 

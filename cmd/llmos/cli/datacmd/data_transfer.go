@@ -1,7 +1,6 @@
 package datacmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -20,11 +19,12 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
-	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 	"llmos/transport/extstore"
 )
 
@@ -49,9 +49,9 @@ func dataPushCommand(a *clibase.App) *cobra.Command {
 		Long: `Upload a local file or directory as a new version of an artifact. llmos stores the files on a node
 that has free disk space, and then replicates the files to a second node.
 
-The upload skips files that the cluster already has, and follows symbolic links. To resume an
-interrupted upload, run the same command again. The upload omits credentials such as .env and .ssh,
-and names them. To include such a file, use --exclude '!NAME'.
+The upload skips files that the cluster already has, and follows the symbolic links that lead out
+of PATH. To resume an interrupted upload, run the same command again. The upload omits credentials
+such as .env and .ssh, and names them. To include such a file, use --exclude '!NAME'.
 
 With --from, you omit PATH, and a node downloads the data directly from one of these sources:
   https://HOST/FILE                               a single file, over HTTP or HTTPS
@@ -119,48 +119,65 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	if req.Queue == "" && req.AsQueue == "" {
 		req.Queue = s.ContextQueue()
 	}
+	var unreadable []*dirtree.EntryError
 	if p.sourceURL != "" {
 		err = importArtifactFromURL(ctx, a, s, p, req, bar)
 	} else {
-		err = uploadLocalFiles(ctx, a, s, p, args[0], req, bar)
+		unreadable, err = uploadLocalFiles(ctx, a, s, p, args[0], req, bar)
 	}
 	if err != nil {
 		return s.DiagnoseError(err)
+	}
+	if len(unreadable) > 0 {
+		req.Tag = ""
 	}
 	resp, err := s.PublishArtifact(ctx, req)
 	if err != nil {
 		return s.DiagnoseError(err)
 	}
 	bar.Clear()
-	return a.PrintResult(f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) })
+	if err := a.PrintResult(f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) }); err != nil || len(unreadable) == 0 {
+		return err
+	}
+	return clibase.InvalidInputf("%s@%d lacks %s, and has no tag", ref.Name, resp.Version, humanize.Plural(len(unreadable), "unreadable path")).
+		Hint("grant access with chmod u+rX, or skip the paths with --exclude, and push again")
 }
 
 // uploadLocalFiles uploads the files at path to a node, and records the node, manifest digest and
-// source in req.
-func uploadLocalFiles(ctx context.Context, a *clibase.App, s *clibase.Session, p *dataPushFlags, path string, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
-	path, err := a.AbsPath(path)
-	if err != nil {
-		return err
+// source in req. It returns the entries that it could not read.
+func uploadLocalFiles(
+	ctx context.Context, a *clibase.App, s *clibase.Session, p *dataPushFlags, path string, req *pb.PublishArtifactRequest,
+	bar *transferProgressBar,
+) (unreadable []*dirtree.EntryError, err error) {
+	if path, err = a.AbsPath(path); err != nil {
+		return nil, err
 	}
 	path = filepath.Clean(path)
 	filter, err := newPushFilter(p.exclude)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	files, err := clienttransfer.PreparePush(ctx, path, req.Name, filter.omits, bar.ReadCounter())
+	list, err := clienttransfer.ListPush(ctx, path, req.Name, filter.omits)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	files, err := list.Hash(ctx, bar.ReadCounter())
+	if err != nil {
+		return nil, clienttransfer.WrapPushError(path, err)
 	}
 	if err := rejectExcludedFile(path, files, p.exclude); err != nil {
-		return err
+		return nil, err
 	}
 	if err := verifyLocalChecksum(ctx, path, files, p.sha256); err != nil {
-		return err
+		return nil, err
 	}
 	bar.Clear()
 	filter.reportCredentials(a)
+	for _, omitted := range list.Omitted {
+		a.EprintData("not uploading %s: %v\n", clibase.SanitizeLine(omitted.Path), omitted.Err)
+	}
 	_, err = SendLocalFiles(ctx, s, path, files, req, bar)
-	return err
+	return list.Unreadable(), err
 }
 
 // SendLocalFiles sends the files that were read from path to a node, and records the node, manifest
@@ -195,7 +212,7 @@ func SendLocalFiles(ctx context.Context, s *clibase.Session, path string, files 
 
 func dataPullCommand(a *clibase.App) *cobra.Command {
 	var c clibase.ConnectionFlags
-	var p DataPullFlags
+	var p pullFlags
 	var format clibase.OutputFormat
 	cmd := &cobra.Command{
 		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: clibase.RequireArgCount(1, 2, "an artifact and an optional directory"),
@@ -222,7 +239,7 @@ indices. NAME@VERSION selects the files of one index.`,
 			if dest, err = a.AbsPath(dest); err != nil {
 				return err
 			}
-			if p.delete && !p.Force {
+			if p.delete && !p.force {
 				return clibase.InvalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
 			}
 			if p.store == "" {
@@ -243,101 +260,137 @@ indices. NAME@VERSION selects the files of one index.`,
 	p.addFlag(cmd)
 	format.AddFlag(cmd)
 	a.ReportDownloadsAs(cmd, &format)
-	cmd.Flags().BoolVar(&p.Force, "force", false, "update an existing local copy by overwriting the files that differ")
+	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
 	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
 	cmd.Flags().BoolVar(&p.byIndex, "by-index", false, "download the output of a job array with a directory for each index")
 	return cmd
 }
 
-// DataPullFlags holds the flags of `llmos data pull`.
-type DataPullFlags struct {
+// pullFlags holds the flags of a download.
+type pullFlags struct {
 	asQueueFlag
-	Force, delete bool
+	force, delete bool
 	byIndex       bool
 	tree          bool // download a checkpoint's whole directory
 	store         string
-	Name          string                 // name of an existing destination; empty means the content's name
-	Include       func(path string) bool // see clienttransfer.PullRequest.Include
 }
 
-func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *DataPullFlags, ref *pb.ArtifactRef,
-	dest string) error {
+func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *pullFlags, ref *pb.ArtifactRef, dest string) error {
 	s, err := a.OpenSession(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	return DownloadArtifact(ctx, a, s, c.Timeout, p, ref, dest)
-}
-
-// DownloadArtifact downloads an artifact version into the directory dest, and prints the new path.
-func DownloadArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, timeout time.Duration, p *DataPullFlags, ref *pb.ArtifactRef, dest string) error {
-	callCtx, cancel := context.WithTimeout(ctx, timeout) // the transfer itself has no time limit
-	list, err := ListArtifacts(callCtx, s, ref.Name, p.Queue)
-	cancel()
+	list, v, err := findVersion(ctx, s, c.Timeout, ref, p.Queue)
 	if err != nil {
-		return s.DiagnoseError(err)
+		return err
 	}
-	v := FindArtifactVersion(list.Artifacts[0], ref)
-	if v == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).Hint("to list the versions, run: llmos data ls %s", ref.Name)
+	read := func(v *pb.ArtifactVersion) (*dirtree.Tree, error) {
+		return ReadVersion(ctx, s, v, p.Queue, list.Index, dirtree.Read)
 	}
-	source := func(v *pb.ArtifactVersion) contentSource { return artifactSource(s, v, p.Queue, list.Index) }
 	if p.byIndex || arrayoutput.IsNamedBy(ref, v) {
 		output := arrayoutput.Collect(v, slices.Values(list.Artifacts[0].Versions))
 		if err := checkOutputReachable(output, list.UnreachableVersions); err != nil {
 			return err
 		}
-		return s.DiagnoseError(pullArrayOutput(ctx, a, output, source, p, dest))
+		return s.DiagnoseError(pullArrayOutput(ctx, a, output, read, p, dest))
 	}
-	return s.DiagnoseError(pullContent(ctx, a, v.ManifestSha256, source(v), p, dest, cmp.Or(p.Name, v.ContentName), "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR"))
+	tree, err := read(v)
+	if err == nil {
+		err = pullInto(ctx, a, tree, p, dest, "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR")
+	}
+	return s.DiagnoseError(err)
 }
 
-// artifactSource returns the source of a version that exists at the given state index.
-func artifactSource(s *clibase.Session, v *pb.ArtifactVersion, queue string, index uint64) contentSource {
+// findVersion returns the version that ref names, and the list of the artifact's versions.
+func findVersion(
+	ctx context.Context, s *clibase.Session, timeout time.Duration, ref *pb.ArtifactRef, queue string,
+) (*pb.ListArtifactsResponse, *pb.ArtifactVersion, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	list, err := ListArtifacts(ctx, s, ref.Name, queue)
+	if err != nil {
+		return nil, nil, s.DiagnoseError(err)
+	}
+	v := FindArtifactVersion(list.Artifacts[0], ref)
+	if v == nil {
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).
+			Hint("to list the versions, run: llmos data ls %s", ref.Name)
+	}
+	return list, v, nil
+}
+
+// ReadWrittenFiles returns the stored files that a task has written.
+func ReadWrittenFiles(ctx context.Context, s *clibase.Session, timeout time.Duration, ref *pb.ArtifactRef, queue string) (*dirtree.Tree, error) {
+	list, v, err := findVersion(ctx, s, timeout, ref, queue)
+	if err != nil {
+		return nil, err
+	}
+	tree, err := ReadVersion(ctx, s, v, queue, list.Index, dirtree.ReadWrittenFiles)
+	if err != nil {
+		return nil, s.DiagnoseError(err)
+	}
+	return tree.Select(func(e *dirtree.Entry) bool {
+		return e.Path != taskconventions.WrittenPackagesDir && e.Mode&dirtree.ModeDeleted == 0
+	}), nil
+}
+
+// ReadVersion returns the entries of a version that exists at the given state index.
+func ReadVersion(
+	ctx context.Context, s *clibase.Session, v *pb.ArtifactVersion, queue string, index uint64, read func(dirtree.Content) (*dirtree.Tree, error),
+) (*dirtree.Tree, error) {
 	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-	source := contentSource{creds: s.Creds}
-	source.read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+	source := clienttransfer.Source{Creds: s.Creds}
+	source.Read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Manifest: manifest, Chunks: chunks})
 	}
-	source.offer = func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+	source.Offer = func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Direct: true})
 	}
-	return source
-}
-
-// contentSource is the origin of a download. offer and creds are optional, and enable direct connections.
-type contentSource struct {
-	read  clienttransfer.OpenStreamFunc
-	offer clienttransfer.OpenOfferFunc
-	creds *transport.Credentials
-}
-
-// pullContent downloads content to dest/name, and prints that path. alternative completes the hint for an
-// existing destination.
-func pullContent(ctx context.Context, a *clibase.App, digest []byte, source contentSource, p *DataPullFlags, dest, name,
-	alternative string) error {
-	d, err := chunk.DigestFromBytes(digest)
+	content, err := clienttransfer.OpenRemote(ctx, v.ManifestSha256, source)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	to := filepath.Join(dest, name)
-	_, err = os.Lstat(to)
-	if err == nil && !p.Force {
+	return read(content)
+}
+
+// pullInto downloads a tree into the directory dest, and prints the new path. alternative completes the hint for an
+// existing destination.
+func pullInto(ctx context.Context, a *clibase.App, tree *dirtree.Tree, p *pullFlags, dest, alternative string) error {
+	if !filepath.IsLocal(tree.Name) || filepath.Base(tree.Name) != tree.Name || tree.Name == "." {
+		return clibase.InvalidInputf("the name %q is not valid on this machine", tree.Name)
+	}
+	to := filepath.Join(dest, tree.Name)
+	if _, err := os.Lstat(to); err == nil && !p.force {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
 	}
-	bar := NewTransferProgressBar(a)
-	defer bar.Clear()
-	compared := int64(0)
-	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, Include: p.Include,
-		OpenStream: source.read, OpenOffer: source.offer, Creds: source.creds, OnProgress: bar.update,
-		OnCompared: func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(atomic.AddInt64(&compared, n))) }})
-	if err != nil {
+	if err := Download(ctx, a, tree, to, p.delete); err != nil {
 		return err
 	}
-	bar.Clear()
 	a.ReportDownload(to)
 	return nil
+}
+
+// Download creates or updates the file or directory dest, and shows the progress. With deletesOthers, it removes the
+// local files that the tree lacks.
+func Download(ctx context.Context, a *clibase.App, tree *dirtree.Tree, dest string, deletesOthers bool) error {
+	bar := NewTransferProgressBar(a)
+	var compared atomic.Int64
+	o := clienttransfer.PullOptions{Delete: deletesOthers, OnProgress: bar.update}
+	o.OnCompared = func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(compared.Add(n))) }
+	err := clienttransfer.Pull(ctx, tree, dest, o)
+	bar.Clear()
+	var outerLinks []string
+	for _, e := range tree.Entries {
+		if e.IsSymlink() && !dirtree.IsInnerLink(e.Path, e.Link) {
+			outerLinks = append(outerLinks, e.Path)
+		}
+	}
+	if err == nil && len(outerLinks) > 0 {
+		const maxPathsShown = 10
+		a.EprintData("note: symbolic links lead out of the directory: %s\n", clibase.SanitizeLine(humanize.TruncatedList(outerLinks, maxPathsShown)))
+	}
+	return err
 }
 
 // FindArtifactVersion returns the newest version in view that matches ref, or nil.

@@ -43,7 +43,7 @@ func openStore(a *clibase.App, location string) (*extstore.Store, error) {
 }
 
 // pullFromStore downloads the newest version that matches q into dest.
-func pullFromStore(ctx context.Context, a *clibase.App, location string, q extstore.Query, flags *DataPullFlags, dest string) error {
+func pullFromStore(ctx context.Context, a *clibase.App, location string, q extstore.Query, flags *pullFlags, dest string) error {
 	store, err := openStore(a, location)
 	if err != nil {
 		return err

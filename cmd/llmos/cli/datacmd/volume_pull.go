@@ -3,7 +3,6 @@ package datacmd
 import (
 	"context"
 	"errors"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,11 +14,8 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
-	"llmos/proto/util/removeall"
 	"llmos/proto/volumes"
-	"llmos/transport/chunk"
-	"llmos/transport/clienttransfer"
-	"llmos/transport/dirarchive"
+	"llmos/transport/dirtree"
 )
 
 // This file implements `llmos volume pull`.
@@ -68,7 +64,7 @@ While a task uses the volume, select a version with --version. To list the versi
 			if result.Path, err = a.AbsPath(result.Path); err != nil {
 				return err
 			}
-			if err := downloadVolume(cmd.Context(), s, version, index, result.Path); err != nil {
+			if err := downloadVolume(cmd.Context(), a, s, version, index, result.Path); err != nil {
 				return err
 			}
 			if f.output.JSON {
@@ -92,69 +88,21 @@ func parseNewDirectory(path string) (string, error) {
 }
 
 // downloadVolume writes the files of a version into the new directory dest. A nil version has no files.
-func downloadVolume(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64, dest string) error {
+func downloadVolume(ctx context.Context, a *clibase.App, s *clibase.Session, version *pb.ArtifactVersion, index uint64, dest string) error {
 	if _, err := os.Lstat(dest); !errors.Is(err, fs.ErrNotExist) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", dest).Hint(newDirectoryHint)
 	}
-	source, err := OpenVolumeVersion(ctx, s, version, index)
-	if err != nil {
-		return err
+	tree, err := OpenVolumeVersion(ctx, s, version, index)
+	if err == nil {
+		err = Download(ctx, a, tree.SubDir(taskconventions.VolumeDataDir), dest, false)
 	}
-	if err := extractToNewDir(ctx, source, dest); err != nil {
-		return fault.New(fault.Kind(err), "cannot download the volume to %s: %w", dest, err)
-	}
-	return nil
+	return err
 }
 
-func extractToNewDir(ctx context.Context, source dirarchive.Source, dest string) error {
-	parent, _ := filepath.Split(dest) // filepath.Dir would clean the path
-	if err := os.MkdirAll(parent, 0o755); err != nil {
-		return err
-	}
-	staging, err := os.MkdirTemp(parent, ".llmos-volume-")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = removeall.Writable(staging) }()
-	root, err := os.OpenRoot(staging)
-	if err != nil {
-		return err
-	}
-	err = dirarchive.Extract(ctx, source, root, dirarchive.ExtractOptions{Within: taskconventions.VolumeDataDir})
-	if err = errors.Join(err, root.Close()); err != nil {
-		return err
-	}
-	return os.Rename(staging, dest)
-}
-
-// OpenVolumeVersion opens a stored version of a volume. A nil version gives an empty source.
-func OpenVolumeVersion(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64) (dirarchive.Source, error) {
+// OpenVolumeVersion returns the entries of a stored version of a volume. A nil version has none.
+func OpenVolumeVersion(ctx context.Context, s *clibase.Session, version *pb.ArtifactVersion, index uint64) (*dirtree.Tree, error) {
 	if version == nil {
-		return dirarchive.Source{}, nil
+		return &dirtree.Tree{}, nil
 	}
-	digest, err := chunk.DigestFromBytes(version.ManifestSha256)
-	if err != nil {
-		return dirarchive.Source{}, err
-	}
-	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
-	content, err := clienttransfer.OpenRemote(digest, func(manifest bool, chunks *pb.ContentRanges,
-		take func(*pb.ContentPart) error) error {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		stream, err := s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: ref, Index: index, Manifest: manifest, Chunks: chunks})
-		for err == nil {
-			var part *pb.ContentPart
-			if part, err = stream.Recv(); err == nil {
-				err = take(part)
-			}
-		}
-		if err == io.EOF {
-			return nil
-		}
-		return err
-	})
-	if err != nil {
-		return dirarchive.Source{}, err
-	}
-	return dirarchive.ContentSource(content.Manifest, content.FileReader), nil
+	return ReadVersion(ctx, s, version, "", index, dirtree.ReadVolume)
 }

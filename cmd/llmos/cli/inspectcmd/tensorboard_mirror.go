@@ -16,7 +16,9 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/removeall"
 	"llmos/server/jobspec"
+	"llmos/transport/dirtree"
 )
 
 // This file selects the source of each job's event files. The source is the local file system for a
@@ -200,13 +202,14 @@ func (m *eventMirror) copyFromFinishedJob(ctx context.Context, id, dest string) 
 	if err != nil || files.Artifact == nil {
 		return err
 	}
-	flags := datacmd.DataPullFlags{Force: true, Name: "download", Include: isEventFile}
-	flags.Queue = files.Queue
-	download := filepath.Join(m.dir, flags.Name)
-	defer os.RemoveAll(download)
-	quiet := *m.a
-	quiet.Out = io.Discard // the temporary path is not a result
-	if err := datacmd.DownloadArtifact(ctx, &quiet, m.s, m.timeout, &flags, files.Artifact, m.dir); err != nil {
+	tree, err := datacmd.ReadWrittenFiles(ctx, m.s, m.timeout, files.Artifact, files.Queue)
+	if err != nil {
+		return err
+	}
+	download := filepath.Join(m.dir, "download")
+	defer func() { _ = removeall.Writable(download) }()
+	events := tree.Select(func(e *dirtree.Entry) bool { return e.Mode.IsDir() || e.Mode.IsRegular() && isEventFile(e.Path) })
+	if err := datacmd.Download(ctx, m.a, events, download, false); err != nil {
 		return err
 	}
 	return m.copyEventFiles(ctx, localEventSource(download), dest)

@@ -7,8 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/grpc"
-
 	"llmos/cmd/llmos/cli/clibase"
 	"llmos/cmd/llmos/cli/datacmd"
 	"llmos/proto/client"
@@ -18,8 +16,7 @@ import (
 	"llmos/proto/runmetrics"
 	"llmos/server/jobreport"
 	"llmos/server/jobspec"
-	"llmos/transport/chunk"
-	"llmos/transport/clienttransfer"
+	"llmos/transport/dirtree"
 )
 
 // This file resolves the artifact://, job:// and checkpoint:// arguments of `llmos serve`.
@@ -103,28 +100,25 @@ func (r storedModelResolver) listVersions(ctx context.Context, artifact string) 
 	return r.s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: artifact, AsQueue: r.queue})
 }
 
-// inspect finds the model in the manifest of a version, which exists at the given state index.
+// inspect finds the model in a version, which exists at the given state index.
 func (r storedModelResolver) inspect(ctx context.Context, v *pb.ArtifactVersion, index uint64) (*storedModel, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	digest, err := chunk.DigestFromBytes(v.ManifestSha256)
+	tree, err := datacmd.ReadVersion(ctx, r.s, v, r.queue, index, dirtree.ReadIndexOrManifest)
 	if err != nil {
 		return nil, err
 	}
-	ref := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-	read := func(ctx context.Context, _ bool, _ *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		return r.s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: ref, AsQueue: r.queue, Index: index, Manifest: true})
-	}
-	manifest, err := clienttransfer.FetchManifest(ctx, digest, read)
-	if err != nil {
-		return nil, err
-	}
+	tree.FollowFileLinks()
 	var files []string
-	for _, entry := range manifest.Entries {
-		if !entry.Dir {
-			files = append(files, strings.TrimPrefix(entry.Path, manifest.Name()+"/"))
+	for _, e := range tree.Entries {
+		if !tree.IsDir() {
+			e.Path = tree.Name
+		}
+		if e.Mode.IsRegular() {
+			files = append(files, e.Path)
 		}
 	}
+	ref := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
 	staged, err := findModel(jobspec.FormatArtifact(ref), files)
 	if err != nil {
 		return nil, err

@@ -20,7 +20,8 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
 	"llmos/server/jobspec"
-	"llmos/transport/clienttransfer"
+	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file creates a workspace from the current directory.
@@ -142,22 +143,19 @@ func uploadGitHistory(ctx context.Context, a *clibase.App, s *clibase.Session, d
 		return err
 	}
 	defer os.RemoveAll(tmp)
-	archive := filepath.Join(tmp, taskconventions.VolumeContentName)
-	if err := os.Mkdir(archive, 0o700); err != nil {
-		return err
-	}
-	if err := project.ArchiveGitHistory(ctx, dir, path.Join(taskconventions.VolumeDataDir, projectDir), archive); err != nil {
-		return fmt.Errorf("cannot copy the git history of %s: %w", dir, err)
-	}
 	bar := datacmd.NewTransferProgressBar(a)
 	defer bar.Clear()
-	files, err := clienttransfer.PreparePush(ctx, archive, taskconventions.VolumeContentName, nil, bar.ReadCounter())
-	if err != nil {
-		return err
+	history := dirtree.NewListing(taskconventions.VolumeContentName)
+	var files *chunk.LocalFiles
+	if err = project.ListGitHistory(ctx, dir, tmp, history, path.Join(taskconventions.VolumeDataDir, projectDir)); err == nil {
+		files, err = history.Hash(ctx, bar.ReadCounter())
+	}
+	if err := cmp.Or(err, history.CheckComplete()); err != nil {
+		return fmt.Errorf("cannot copy the git history of %s: %w", dir, err)
 	}
 	// The name only selects a node. No artifact is published.
 	upload := &pb.PublishArtifactRequest{Name: submit.SnapshotArtifactName(req.Queue, dir), AsQueue: req.Queue, Queue: req.Queue}
-	sent, err := datacmd.SendLocalFiles(ctx, s, archive, files, upload, bar)
+	sent, err := datacmd.SendLocalFiles(ctx, s, dir, files, upload, bar)
 	if err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package shellcmd
 import (
 	"context"
 	"fmt"
+	"io"
 
 	"google.golang.org/protobuf/proto"
 
@@ -12,7 +13,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/volumes"
-	"llmos/transport/dirarchive"
 )
 
 // This file reads what a node has stored about a workspace next to the user's files.
@@ -66,9 +66,14 @@ func readVolumeFile(ctx context.Context, s *clibase.Session, view *pb.VolumeView
 	if err != nil {
 		return nil, false, err
 	}
-	source, err := datacmd.OpenVolumeVersion(ctx, s, version, index)
+	tree, err := datacmd.OpenVolumeVersion(ctx, s, version, index)
 	if err != nil {
 		return nil, false, err
 	}
-	return dirarchive.ReadTopEntry(source, name, maxSettingsBytes)
+	file := tree.Sub(name)
+	if file == nil {
+		return nil, false, nil
+	}
+	data, err := io.ReadAll(io.LimitReader(file.Entries[0].Open(), maxSettingsBytes))
+	return data, true, err
 }
