@@ -88,7 +88,8 @@ func TestTaskFailsIfOutputCannotBeStored(t *testing.T) {
 	for script, reason := range map[string]string{
 		`true`:              "out does not exist in the working directory",
 		`ln -s ../gone out`: "out does not exist in the working directory",
-		`mkdir out; ln -s /proc/self/environ out/l`: "cannot read out/l: cannot follow the symbolic link: " + taskfs.ErrHidden.Error() + advice,
+		`mkdir out; ln -s /proc/self/environ out/l`: "cannot read out/l: cannot follow the symbolic link: " +
+			taskfs.ErrHidden.Error() + advice,
 	} {
 		t.Run(script, func(t *testing.T) {
 			r := newTestAgent(t, t.TempDir())

@@ -50,7 +50,8 @@ func RecycledCodeLink(taskDir string) string { return filepath.Join(taskDir, rec
 // will have the files of tree. The result implements dirtree.ExtractOptions.IsCurrent for dest.
 func TakeRecycledCode(recycled, dest string, tree *dirtree.Tree) (isCurrent func(*dirtree.Entry) bool, err error) {
 	var offered stagedFiles
-	if readGob(filepath.Join(recycled, recycledOfferedName), &offered) != nil || os.Rename(filepath.Join(recycled, recycledRootName), dest) != nil {
+	err = readGob(filepath.Join(recycled, recycledOfferedName), &offered)
+	if err != nil || os.Rename(filepath.Join(recycled, recycledRootName), dest) != nil {
 		offered = nil
 	}
 	for _, name := range []string{recycledOfferedName, recycledRootName} {
@@ -206,5 +207,6 @@ func (r *recycler) moveFile(fromDir, toDir int, name string) error {
 
 func (r *recycler) isAsStaged(name string, st *unix.Stat_t) bool {
 	state := fileState{st.Size, st.Mtim.Nano()}
-	return st.Nlink == 1 && state == fileState{r.staged[name].Size, r.staged[name].ModifiedNS} && r.index.isUnchanged(name, state, fileIdentity{st.Mode, st.Ino})
+	staged := fileState{r.staged[name].Size, r.staged[name].ModifiedNS}
+	return st.Nlink == 1 && state == staged && r.index.isUnchanged(name, state, fileIdentity{st.Mode, st.Ino})
 }

@@ -100,7 +100,8 @@ func (x *arrayInput) checkPathsAreDistinct(ctx context.Context) error {
 			}
 			if old := merged.Find(e.Path); old != nil && (!old.Mode.IsDir() || !e.Mode.IsDir()) {
 				return fmt.Errorf("cannot give each path of input %s to one task, because several indices wrote %q, "+
-					"and the number of indices times the number of tasks exceeds %d; "+byIndexHint, x.output.Artifact, e.Path, maxManifestsPerGang)
+					"and the number of indices times the number of tasks exceeds %d; "+byIndexHint,
+					x.output.Artifact, e.Path, maxManifestsPerGang)
 			}
 			merged.Put(e)
 		}

@@ -38,7 +38,8 @@ func (mgr *Manager) InstallProject(ctx context.Context, a *pb.Assignment, inputs
 		}
 		spec.HasCode = true
 		staged := filepath.Join(inputsDir, filepath.FromSlash(in.GetPath()))
-		if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), removeall.Writable(staged)); err != nil {
+		err := codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir)
+		if err := errors.Join(err, removeall.Writable(staged)); err != nil {
 			return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
 		}
 	}

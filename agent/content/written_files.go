@@ -26,7 +26,8 @@ func (mgr *Manager) restoreWrittenFiles(ctx context.Context, a *pb.Assignment) e
 	dir := mgr.site.TaskDir(a.GetTask().GetId())
 	if at := slices.IndexFunc(a.GetInputs(), taskdir.IsWrittenFilesInput); at >= 0 {
 		in := a.Inputs[at]
-		if err := mgr.ReadStored(ctx, in.GetName(), in.GetContent(), func(c *chunk.Content) error { return mgr.restoreFrom(ctx, a, c) }); err != nil {
+		restore := func(c *chunk.Content) error { return mgr.restoreFrom(ctx, a, c) }
+		if err := mgr.ReadStored(ctx, in.GetName(), in.GetContent(), restore); err != nil {
 			return err
 		}
 	}

@@ -198,7 +198,8 @@ func RestoreChanges(ctx context.Context, taskDir string, saved *dirtree.Tree) er
 	if err != nil || !files.IsDir() {
 		return cmp.Or(err, dirtree.ErrInvalid)
 	}
-	o := dirtree.ExtractOptions{Owner: dirtree.OwnerOrNil(b.Owner.UID, b.Owner.GID), Update: true, Replace: true, IsUpperLayer: b.Files == nil}
+	o := dirtree.ExtractOptions{Owner: dirtree.OwnerOrNil(b.Owner.UID, b.Owner.GID), Update: true, Replace: true}
+	o.IsUpperLayer = b.Files == nil
 	if err := files.Extract(ctx, root.Name(), o); err != nil {
 		return err
 	}

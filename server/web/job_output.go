@@ -45,7 +45,7 @@ func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	}
 	m := content.Manifest()
 	if m.Entries[0].Dir {
-		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot download %s as a single file: the content is a directory", m.Name()).
+		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot download the directory %s as a single file", m.Name()).
 			Hint("to download a directory, use llmos data pull"))
 		return
 	}

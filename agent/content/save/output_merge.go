@@ -89,7 +89,8 @@ func (res *Results) storeMergedOutput(
 		return p, err
 	}
 	p.manifest, err = res.waitForSpace(ctx, p.spec, warn, func() (*chunk.Manifest, error) {
-		return dirtree.SaveGenerated(ctx, res.manager.Store.Store, merge.name, size, func(dest string) error { return merge.write(ctx, dest) })
+		write := func(dest string) error { return merge.write(ctx, dest) }
+		return dirtree.SaveGenerated(ctx, res.manager.Store.Store, merge.name, size, write)
 	})
 	p.notice = merge.describeVariants()
 	return p, err

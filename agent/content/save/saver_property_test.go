@@ -217,7 +217,8 @@ func (s *savingScript) runUntilKilled() (wasKilled bool) {
 func (s *savingScript) stagedFiles(c *pb.Checkpoint) map[string]string {
 	dest, err := os.MkdirTemp(s.manager.Site().TasksDir, "resume")
 	failOnError(s.t, err)
-	top, err := dirtree.Stage(s.t.Context(), s.manager.Store.Store, checkpoint.Digest(c.ManifestSha256), filepath.Join(dest, "to"), stageOptions)
+	digest := checkpoint.Digest(c.ManifestSha256)
+	top, err := dirtree.Stage(s.t.Context(), s.manager.Store.Store, digest, filepath.Join(dest, "to"), stageOptions)
 	failOnError(s.t, err)
 	files := map[string]string{}
 	failOnError(s.t, filepath.WalkDir(top, func(path string, entry fs.DirEntry, err error) error {

@@ -55,7 +55,7 @@ func (s *Snapshot) Hash(ctx context.Context, onRead func(bytes int64)) (*chunk.L
 func checkReadable(l *dirtree.Listing) error {
 	if unreadable := l.Unreadable(); len(unreadable) > 0 {
 		name := strings.TrimPrefix(unreadable[0].Path, chunk.SnapshotName+"/")
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot upload the working directory: cannot read %s: %w", name, unreadable[0].Err).
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot upload %s from the working directory: %w", name, unreadable[0].Err).
 			Hint("grant access with chmod u+rX, or add the path to %s", IgnoreFile)
 	}
 	return nil
