@@ -108,6 +108,9 @@ func (s *Service) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStre
 		if err := requireTransferServer(stream.Context()); err != nil {
 			return err
 		}
+		if len(req.GetBatch()) > 0 {
+			return s.direct.OfferBatch(stream.Context(), s.manager.Store.Store, req, stream.Send)
+		}
 		return s.toAPIError(s.direct.OfferContent(stream.Context(), s.manager.Store.Store, req, stream.Send))
 	}
 	done, err := s.admitTransfer(stream)
@@ -115,6 +118,9 @@ func (s *Service) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStre
 		return err
 	}
 	defer done()
+	if len(req.GetBatch()) > 0 {
+		return clienttransfer.ServeBatch(stream.Context(), s.manager.Store.Store, req, stream.Send)
+	}
 	return s.toAPIError(clienttransfer.ServeContent(stream.Context(), s.manager.Store.Store, req, stream.Send))
 }
 

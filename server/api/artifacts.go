@@ -91,7 +91,7 @@ func listVersions(st *state.State, a *pb.Artifact, req *pb.ListArtifactsRequest)
 		return nil, fault.From(err).At("version_limit", 0)
 	}
 	view := &pb.ArtifactView{Artifact: a}
-	resp := &pb.ListArtifactsResponse{Index: st.Index(), Artifacts: []*pb.ArtifactView{view}}
+	resp := &pb.ListArtifactsResponse{Index: st.Index(), Artifacts: []*pb.ArtifactView{view}, StateVersion: st.StateVersion()}
 	isReady := func(id string) bool { return st.Node(id).GetState() == pb.NodeState_NODE_STATE_READY }
 	for v := range st.ArtifactVersionsBefore(a.Name, req.BeforeVersion) {
 		if len(view.Versions) == limit {

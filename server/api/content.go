@@ -97,13 +97,10 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	if err != nil {
 		return err
 	}
-	find := s.findReadableVersion
-	if req.GetCheckpointJob() != "" {
-		find = findReadableCheckpoint
-	} else if state.PurposeOf(st, req.GetArtifact().GetName()).Kind == stored.Volume {
-		find = findReadableVolumeVersion
+	if len(req.GetBatch()) > 0 {
+		return s.relayBatch(ctx, st, req, caller)
 	}
-	content, err := find(ctx, st, req)
+	content, err := s.findReadableContent(ctx, st, req)
 	if err != nil {
 		return err
 	}
@@ -117,9 +114,39 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	return s.relayContent(ctx, st, content, req, caller)
 }
 
+// relayBatch serves ReadContentRequest.batch. It sends nothing unless the caller may read every version.
+func (s *clusterService) relayBatch(
+	ctx context.Context, st *state.State, req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart],
+) error {
+	batch := &readableContent{}
+	for i, read := range req.Batch {
+		content, err := s.findReadableContent(ctx, st, &pb.ReadContentRequest{Artifact: read.Artifact, AsQueue: req.AsQueue})
+		if err != nil {
+			return err
+		}
+		if i == 0 {
+			batch = content
+		}
+		batch.reads = append(batch.reads, &pb.BatchedRead{Artifact: &pb.ArtifactRef{ManifestSha256: content.digest}, Chunks: read.Chunks})
+	}
+	return s.relayContent(ctx, st, batch, req, caller)
+}
+
+// findReadableContent returns the content that req names, if the caller may read the content.
+func (s *clusterService) findReadableContent(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {
+	switch {
+	case req.GetCheckpointJob() != "":
+		return findReadableCheckpoint(ctx, st, req)
+	case state.PurposeOf(st, req.GetArtifact().GetName()).Kind == stored.Volume:
+		return findReadableVolumeVersion(ctx, st, req)
+	}
+	return s.findReadableVersion(ctx, st, req)
+}
+
 // relayContent sends what req asks for from the nodes that store the content.
 func (s *clusterService) relayContent(ctx context.Context, st *state.State, content *readableContent, req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
 	requested := &pb.ReadContentRequest{ManifestSha256: content.digest, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files, Direct: req.Direct}
+	requested.Batch = content.reads
 	last := content.unreachable
 	for _, id := range content.nodeIDs {
 		node := st.Node(id)
@@ -148,6 +175,8 @@ type readableContent struct {
 	nodeIDs     []string
 	unreachable error // the result if none of the nodes is ready
 	isTreeEntry bool  // the caller named the primary entry of the tree digest
+
+	reads []*pb.BatchedRead // of a batch that starts with this content
 }
 
 func (s *clusterService) findReadableVersion(ctx context.Context, st *state.State, req *pb.ReadContentRequest) (*readableContent, error) {

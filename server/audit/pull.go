@@ -58,13 +58,18 @@ type pullStream struct {
 func (s *pullStream) SendMsg(m any) error {
 	if req, ok := s.first.(*pb.ReadContentRequest); ok && !s.responded {
 		s.responded = true
-		s.record(req)
+		if len(req.Batch) == 0 {
+			s.record(req.Artifact, req.Manifest)
+		}
+		for _, read := range req.Batch {
+			s.record(read.Artifact, req.Manifest)
+		}
 	}
 	return s.ServerStream.SendMsg(m)
 }
 
-func (s *pullStream) record(req *pb.ReadContentRequest) {
-	st, ref := s.w.server.LocalState(), req.GetArtifact()
+func (s *pullStream) record(ref *pb.ArtifactRef, readsManifest bool) {
+	st := s.w.server.LocalState()
 	v := st.FindArtifactVersion(ref)
 	if v != nil {
 		ref = &pb.ArtifactRef{Name: v.Artifact, Version: v.Version}
@@ -75,7 +80,7 @@ func (s *pullStream) record(req *pb.ReadContentRequest) {
 	if task := metadata.ValueFromIncomingContext(s.Context(), compat.TaskMetadataKey); len(task) == 1 && l.Role == roleName(pb.MemberRole_MEMBER_ROLE_AGENT) {
 		l.Job = st.Task(task[0]).GetJobId()
 	}
-	if !s.w.pulls.startsPull(pullKey{l.Actor, l.Address, l.Job, l.Object}, req.GetManifest(), s.w.now()) {
+	if !s.w.pulls.startsPull(pullKey{l.Actor, l.Address, l.Job, l.Object}, readsManifest, s.w.now()) {
 		return
 	}
 	if job := writerOf(st, v.GetArtifact()); job != "" {

@@ -48,9 +48,12 @@ func TestVolumePullResolvesDirectoryAsTheKernelDoes(t *testing.T) {
 			t.Errorf("after a pull to %s, %s has the entries %v (error: %v), want an empty directory", path, want, entries, err)
 		}
 	}
-	for _, path := range []string{"", "new/.", "new/.."} {
+	for path, want := range map[string]string{
+		"": "llmos: the name of the directory is empty\nhint: name a directory, or omit the argument",
+		dir + "/new/..": "llmos: cannot resolve the directory: lstat " + dir + "/new: no such file or directory" +
+			"\nhint: name the directory without ..",
+	} {
 		s := runCLI(t, c, "volume", "pull", "notes", path)
-		want := `llmos: "` + path + `" is not the name of a new directory` + "\nhint: name a new directory: llmos volume pull NAME DIR"
 		if s.code != 2 || strings.TrimSpace(s.stderr) != want {
 			t.Errorf("a pull to %q exited with code %d and printed %q, want code 2 and %q", path, s.code, s.stderr, want)
 		}

@@ -7,6 +7,9 @@ import (
 	"llmos/transport/chunk"
 )
 
+// chunkList describes the chunks of a manifest or of a batch.
+type chunkList interface{ Chunk(i int) chunk.Chunk }
+
 // chunkQueue hands out the chunks that a transfer has yet to move. It is safe for concurrent use.
 type chunkQueue struct {
 	mu     sync.Mutex
@@ -34,7 +37,7 @@ func (q *chunkQueue) take() (int, bool) {
 }
 
 // takeBytes removes chunks of m until their sizes add up to limit or the queue is empty.
-func (q *chunkQueue) takeBytes(m *chunk.Manifest, limit int64) (out []chunk.Range) {
+func (q *chunkQueue) takeBytes(m chunkList, limit int64) (out []chunk.Range) {
 	for limit > 0 {
 		i, ok := q.take()
 		if !ok {
@@ -63,7 +66,7 @@ func appendChunk(ranges []chunk.Range, i int) []chunk.Range {
 }
 
 // sizeOfRanges returns the total size of the given chunks of m.
-func sizeOfRanges(m *chunk.Manifest, ranges []chunk.Range) (size int64) {
+func sizeOfRanges(m chunkList, ranges []chunk.Range) (size int64) {
 	for _, r := range ranges {
 		for i := r.From; i < r.To; i++ {
 			size += int64(m.Chunk(i).Size)

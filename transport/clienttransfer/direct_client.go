@@ -30,7 +30,7 @@ const (
 type directTransfer struct {
 	creds    *transport.Credentials
 	offer    *pb.DirectOffer // nil if the node has made no offer
-	manifest *chunk.Manifest
+	manifest chunkList
 	progress *progressTracker
 
 	// request returns the client's frame for chunk i.

@@ -138,12 +138,17 @@ func (s *DirectServer) OfferContent(ctx context.Context, store *chunk.Store, req
 		return err
 	}
 	defer c.Close()
-	offer, withdraw := s.offer(ctx, func(conn *directConn, k *pb.ContentChunk) (*pb.ContentChunk, error) {
+	return s.holdOffer(ctx, send, func(conn *directConn, k *pb.ContentChunk) (*pb.ContentChunk, error) {
 		if err := checkChunkNumber(c.Manifest(), k); err != nil {
 			return nil, err
 		}
 		return conn.load(c.Manifest(), int(k.Number), c.ReadChunk)
 	})
+}
+
+// holdOffer sends an offer, and keeps it valid until ctx is done.
+func (s *DirectServer) holdOffer(ctx context.Context, send func(*pb.ContentPart) error, answer answerFunc) error {
+	offer, withdraw := s.offer(ctx, answer)
 	defer withdraw()
 	if offer == nil {
 		return nil

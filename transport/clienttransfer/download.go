@@ -131,6 +131,7 @@ func (d *download) run(ctx context.Context) error {
 	}
 	progress.progress.Bytes += progress.progress.Total
 	progress.recordChunk(0, 0)
+	fetchSmallContents(ctx, d.contents, progress)
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentContents)
 	for _, c := range d.contents {

@@ -40,6 +40,9 @@ type Source struct {
 	Creds *transport.Credentials
 	// FailsFast returns a transient error at once, because a server leaves the retries to its client.
 	FailsFast bool
+	// Batcher is optional, and reads Version in one transfer with the other sources that have the same Batcher.
+	Batcher *Batcher
+	Version *pb.ArtifactRef
 }
 
 func (s Source) retry(ctx context.Context, read func() error) error {

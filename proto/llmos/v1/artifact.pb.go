@@ -1985,6 +1985,7 @@ type ListArtifactsResponse struct {
 	More      bool                   `protobuf:"varint,565,opt,name=more,proto3" json:"more,omitempty"`        // True if more results exist beyond the limit.
 	// With name: the returned versions that have copies only on unreachable nodes, newest first.
 	UnreachableVersions []uint64 `protobuf:"varint,3000,rep,packed,name=unreachable_versions,json=unreachableVersions,proto3" json:"unreachable_versions,omitempty"`
+	StateVersion        uint32   `protobuf:"varint,3001,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"` // With name: the cluster's state version.
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -2045,6 +2046,13 @@ func (x *ListArtifactsResponse) GetUnreachableVersions() []uint64 {
 		return x.UnreachableVersions
 	}
 	return nil
+}
+
+func (x *ListArtifactsResponse) GetStateVersion() uint32 {
+	if x != nil {
+		return x.StateVersion
+	}
+	return 0
 }
 
 // ResolveInputRequest asks what an input's name means for a job that the caller is about to submit.
@@ -3557,7 +3565,11 @@ type ReadContentRequest struct {
 	CheckpointJob string `protobuf:"bytes,980,opt,name=checkpoint_job,json=checkpointJob,proto3" json:"checkpoint_job,omitempty"`
 	// Requests only a DirectOffer. After an offer, the call stays open until the client cancels it.
 	// The call ends without a message if no offer is available.
-	Direct        bool `protobuf:"varint,981,opt,name=direct,proto3" json:"direct,omitempty"`
+	Direct bool `protobuf:"varint,981,opt,name=direct,proto3" json:"direct,omitempty"`
+	// Versions to read instead of artifact, from a node that stores the first version. The node omits the parts that
+	// it cannot supply. With manifest, the node sends each manifest and the chunks of a small index. With direct, one
+	// offer covers all versions, and each frame of the client has a manifest digest as data. Requires state version 11.
+	Batch         []*BatchedRead `protobuf:"bytes,982,rep,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3655,6 +3667,66 @@ func (x *ReadContentRequest) GetDirect() bool {
 	return false
 }
 
+func (x *ReadContentRequest) GetBatch() []*BatchedRead {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
+}
+
+// BatchedRead is one element of ReadContentRequest.batch.
+type BatchedRead struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Artifact      *ArtifactRef           `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"` // In a request to an agent, only manifest_sha256 is set.
+	Chunks        *ContentRanges         `protobuf:"bytes,2,opt,name=chunks,proto3" json:"chunks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchedRead) Reset() {
+	*x = BatchedRead{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchedRead) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchedRead) ProtoMessage() {}
+
+func (x *BatchedRead) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchedRead.ProtoReflect.Descriptor instead.
+func (*BatchedRead) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *BatchedRead) GetArtifact() *ArtifactRef {
+	if x != nil {
+		return x.Artifact
+	}
+	return nil
+}
+
+func (x *BatchedRead) GetChunks() *ContentRanges {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
 // ContentPart is a message in a ReadContent stream.
 type ContentPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3665,13 +3737,14 @@ type ContentPart struct {
 	//	*ContentPart_Files
 	//	*ContentPart_Offer
 	Part          isContentPart_Part `protobuf_oneof:"part"`
+	BatchPosition int32              `protobuf:"varint,5,opt,name=batch_position,json=batchPosition,proto3" json:"batch_position,omitempty"` // The element of ReadContentRequest.batch to which the part belongs.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3683,7 +3756,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3696,7 +3769,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -3742,6 +3815,13 @@ func (x *ContentPart) GetOffer() *DirectOffer {
 	return nil
 }
 
+func (x *ContentPart) GetBatchPosition() int32 {
+	if x != nil {
+		return x.BatchPosition
+	}
+	return 0
+}
+
 type isContentPart_Part interface {
 	isContentPart_Part()
 }
@@ -3782,7 +3862,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3794,7 +3874,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3807,7 +3887,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -3864,7 +3944,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +3956,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +3969,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -4003,7 +4083,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4015,7 +4095,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4028,7 +4108,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -4098,7 +4178,7 @@ type HubSelection struct {
 
 func (x *HubSelection) Reset() {
 	*x = HubSelection{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4110,7 +4190,7 @@ func (x *HubSelection) String() string {
 func (*HubSelection) ProtoMessage() {}
 
 func (x *HubSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4123,7 +4203,7 @@ func (x *HubSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
 func (*HubSelection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *HubSelection) GetDirectory() string {
@@ -4179,7 +4259,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4271,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4284,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -4417,12 +4497,13 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x0ebefore_version\x18\xb9\x17 \x01(\x04R\rbeforeVersion\x12\x1e\n" +
 	"\n" +
 	"report_use\x18\xf0\x1a \x01(\bR\treportUse\x12\x1b\n" +
-	"\binternal\x18\xf1\x1a \x01(\bR\binternal\"\xac\x01\n" +
+	"\binternal\x18\xf1\x1a \x01(\bR\binternal\"\xd2\x01\n" +
 	"\x15ListArtifactsResponse\x124\n" +
 	"\tartifacts\x18\x01 \x03(\v2\x16.llmos.v1.ArtifactViewR\tartifacts\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
 	"\x04more\x18\xb5\x04 \x01(\bR\x04more\x122\n" +
-	"\x14unreachable_versions\x18\xb8\x17 \x03(\x04R\x13unreachableVersions\"\xaf\x01\n" +
+	"\x14unreachable_versions\x18\xb8\x17 \x03(\x04R\x13unreachableVersions\x12$\n" +
+	"\rstate_version\x18\xb9\x17 \x01(\rR\fstateVersion\"\xaf\x01\n" +
 	"\x13ResolveInputRequest\x12\x1b\n" +
 	"\x05queue\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x121\n" +
 	"\bartifact\x18\x02 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12$\n" +
@@ -4526,7 +4607,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x17\n" +
 	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12'\n" +
 	"\vuploader_id\x18\xac\a \x01(\tB\x05\x80\x99\x19\x80 R\n" +
-	"uploaderId\"\xda\x02\n" +
+	"uploaderId\"\x8f\x03\n" +
 	"\x12ReadContentRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12 \n" +
 	"\bas_queue\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\aasQueue\x12\x14\n" +
@@ -4536,12 +4617,17 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06chunks\x18\x06 \x01(\v2\x17.llmos.v1.ContentRangesR\x06chunks\x12\x14\n" +
 	"\x05files\x18\a \x01(\bR\x05files\x12-\n" +
 	"\x0echeckpoint_job\x18\xd4\a \x01(\tB\x05\x80\x99\x19\x80 R\rcheckpointJob\x12\x17\n" +
-	"\x06direct\x18\xd5\a \x01(\bR\x06direct\"\xc2\x01\n" +
+	"\x06direct\x18\xd5\a \x01(\bR\x06direct\x123\n" +
+	"\x05batch\x18\xd6\a \x03(\v2\x15.llmos.v1.BatchedReadB\x05\x88\x99\x19\x80\bR\x05batch\"q\n" +
+	"\vBatchedRead\x121\n" +
+	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12/\n" +
+	"\x06chunks\x18\x02 \x01(\v2\x17.llmos.v1.ContentRangesR\x06chunks\"\xe9\x01\n" +
 	"\vContentPart\x12\x1c\n" +
 	"\bmanifest\x18\x01 \x01(\fH\x00R\bmanifest\x12.\n" +
 	"\x05chunk\x18\x02 \x01(\v2\x16.llmos.v1.ContentChunkH\x00R\x05chunk\x12.\n" +
 	"\x05files\x18\x03 \x01(\v2\x16.llmos.v1.ContentFilesH\x00R\x05files\x12-\n" +
-	"\x05offer\x18\x04 \x01(\v2\x15.llmos.v1.DirectOfferH\x00R\x05offerB\x06\n" +
+	"\x05offer\x18\x04 \x01(\v2\x15.llmos.v1.DirectOfferH\x00R\x05offer\x12%\n" +
+	"\x0ebatch_position\x18\x05 \x01(\x05R\rbatchPositionB\x06\n" +
 	"\x04part\"8\n" +
 	"\fContentFiles\x12\x12\n" +
 	"\x04sums\x18\x01 \x03(\fR\x04sums\x12\x14\n" +
@@ -4629,7 +4715,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(ArtifactKind)(0),               // 0: llmos.v1.ArtifactKind
 	(InputLayout)(0),                // 1: llmos.v1.InputLayout
@@ -4678,17 +4764,18 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*ContentStat)(nil),             // 44: llmos.v1.ContentStat
 	(*StatContentRequest)(nil),      // 45: llmos.v1.StatContentRequest
 	(*ReadContentRequest)(nil),      // 46: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 47: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 48: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 49: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 50: llmos.v1.FetchProgress
-	(*HubSelection)(nil),            // 51: llmos.v1.HubSelection
-	(*ArtifactProvenance)(nil),      // 52: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 53: llmos.v1.ArtifactStoreStatus
-	(*SitePart)(nil),                // 54: llmos.v1.SitePart
-	(*VolumeState)(nil),             // 55: llmos.v1.VolumeState
-	(*RightsLimit)(nil),             // 56: llmos.v1.RightsLimit
-	(*VolumeProvenance)(nil),        // 57: llmos.v1.VolumeProvenance
+	(*BatchedRead)(nil),             // 47: llmos.v1.BatchedRead
+	(*ContentPart)(nil),             // 48: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 49: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 50: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 51: llmos.v1.FetchProgress
+	(*HubSelection)(nil),            // 52: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 53: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 54: llmos.v1.ArtifactStoreStatus
+	(*SitePart)(nil),                // 55: llmos.v1.SitePart
+	(*VolumeState)(nil),             // 56: llmos.v1.VolumeState
+	(*RightsLimit)(nil),             // 57: llmos.v1.RightsLimit
+	(*VolumeProvenance)(nil),        // 58: llmos.v1.VolumeProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	9,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
@@ -4696,23 +4783,23 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	0,  // 2: llmos.v1.ArtifactPurpose.kind:type_name -> llmos.v1.ArtifactKind
 	8,  // 3: llmos.v1.DeletedArtifacts.artifacts:type_name -> llmos.v1.DeletedArtifact
 	14, // 4: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	53, // 5: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	54, // 5: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
 	13, // 6: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
 	12, // 7: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
 	11, // 8: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
-	54, // 9: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
-	55, // 10: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
-	56, // 11: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	55, // 9: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
+	56, // 10: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
+	57, // 11: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
 	15, // 12: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
 	2,  // 13: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
 	3,  // 14: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
 	1,  // 15: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
 	4,  // 16: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
 	10, // 17: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	56, // 18: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	57, // 18: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
 	6,  // 19: llmos.v1.PublishArtifact.purpose:type_name -> llmos.v1.ArtifactPurpose
 	10, // 20: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	52, // 21: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	53, // 21: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
 	15, // 22: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
 	14, // 23: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
 	21, // 24: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
@@ -4736,19 +4823,22 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	42, // 42: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
 	15, // 43: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
 	41, // 44: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	43, // 45: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	48, // 46: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	38, // 47: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	39, // 48: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	44, // 49: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	51, // 50: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	57, // 51: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
-	6,  // 52: llmos.v1.ArtifactProvenance.purpose:type_name -> llmos.v1.ArtifactPurpose
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	47, // 45: llmos.v1.ReadContentRequest.batch:type_name -> llmos.v1.BatchedRead
+	15, // 46: llmos.v1.BatchedRead.artifact:type_name -> llmos.v1.ArtifactRef
+	41, // 47: llmos.v1.BatchedRead.chunks:type_name -> llmos.v1.ContentRanges
+	43, // 48: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	49, // 49: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	38, // 50: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	39, // 51: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	44, // 52: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	52, // 53: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	58, // 54: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
+	6,  // 55: llmos.v1.ArtifactProvenance.purpose:type_name -> llmos.v1.ArtifactPurpose
+	56, // [56:56] is the sub-list for method output_type
+	56, // [56:56] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4773,7 +4863,7 @@ func file_llmos_v1_artifact_proto_init() {
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[42].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[43].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -4785,7 +4875,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   48,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -41,8 +41,7 @@ type App struct {
 	// BuildCommand returns the top-level command with the given name, or nil.
 	BuildCommand func(name string) *cobra.Command
 
-	downloads        *downloadResult // see ReportDownloadsAs; nil prints each path at once
-	StopsOnInterrupt bool            // set by --stop-on-interrupt
+	StopsOnInterrupt bool // set by --stop-on-interrupt
 }
 
 // NewApp returns the environment of the running process.

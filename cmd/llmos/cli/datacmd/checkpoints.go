@@ -48,7 +48,8 @@ mark a save as complete in one of these ways, so that llmos records it immediate
 	c.AddFlags(cmd)
 	f.AddFlag(cmd)
 	store.addFlags(cmd)
-	cmd.AddCommand(checkpointsPullCommand(a))
+	pull := pullSpelling(a, checkpointSource, "a checkpoint", "JOB[@STEP]", "store-queue", "llmos checkpoints pull train@1200 /models")
+	cmd.AddCommand(pull)
 	return cmd
 }
 

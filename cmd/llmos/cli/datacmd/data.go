@@ -44,7 +44,8 @@ func DataCommand(a *clibase.App) *cobra.Command {
 		Example: "  llmos data push ./llama llama:v3\n  llmos data ls\n  llmos data pull my-model",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(dataPushCommand(a), dataPullCommand(a), dataListCommand(a), dataTagCommand(a), dataPinCommand(a), dataUnpinCommand(a),
+	pull := pullSpelling(a, artifactSource, "an artifact", "NAME[:TAG|@VERSION]", "as-queue", "llmos data pull llama:v3 /models")
+	cmd.AddCommand(dataPushCommand(a), pull, dataListCommand(a), dataTagCommand(a), dataPinCommand(a), dataUnpinCommand(a),
 		dataShareCommand(a), dataRemoveCommand(a), dataUsageCommand(a), dataQuarantineCommand(a), dataAdoptCommand(a))
 	return cmd
 }

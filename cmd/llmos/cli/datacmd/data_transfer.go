@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"llmos/cmd/llmos/cli/clibase"
-	"llmos/proto/arrayoutput"
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
@@ -25,7 +24,6 @@ import (
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/dirtree"
-	"llmos/transport/extstore"
 )
 
 const transferRedrawInterval = 100 * time.Millisecond
@@ -139,7 +137,8 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	if err := a.PrintResult(f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) }); err != nil || len(unreadable) == 0 {
 		return err
 	}
-	return clibase.InvalidInputf("%s@%d lacks %s, and has no tag", ref.Name, resp.Version, humanize.Plural(len(unreadable), "unreadable path")).
+	return clibase.InvalidInputf("%s@%d lacks %s, and has no tag", ref.Name, resp.Version,
+		humanize.Plural(len(unreadable), "unreadable path")).
 		Hint("grant access with chmod u+rX, or skip the paths with --exclude, and push again")
 }
 
@@ -210,98 +209,6 @@ func SendLocalFiles(ctx context.Context, s *clibase.Session, path string, files 
 	return sent, err
 }
 
-func dataPullCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var p pullFlags
-	var format clibase.OutputFormat
-	cmd := &cobra.Command{
-		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: clibase.RequireArgCount(1, 2, "an artifact and an optional directory"),
-		Long: `Download an artifact into the directory DIR, or into the current directory if you omit DIR. The
-downloaded file or directory appears only after the download is complete. To resume an interrupted
-download, run the same command again.
-
-Use --force to update an existing local copy. With --force, llmos downloads and overwrites only the
-files that differ. Local files that are not part of the artifact are kept, unless you also set
---delete.
-
-If the indices of a job array have published the artifact, the command downloads the files of all
-indices. NAME@VERSION selects the files of one index.`,
-		Example: "  llmos data pull my-model\n  llmos data pull llama:v3 /models\n  llmos data pull --force llama /models",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			ref, err := parseArtifactArg(args[0])
-			if err != nil {
-				return err
-			}
-			dest := "."
-			if len(args) == 2 {
-				dest = args[1]
-			}
-			if dest, err = a.AbsPath(dest); err != nil {
-				return err
-			}
-			if p.delete && !p.force {
-				return clibase.InvalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
-			}
-			if p.store == "" {
-				return pullArtifact(cmd.Context(), a, &c, &p, ref, dest)
-			}
-			if p.byIndex {
-				return clibase.InvalidInputf("--by-index cannot be used with --store").
-					Hint("download each version with %s@VERSION", ref.Name)
-			}
-			if ref.Tag != "" || len(ref.ManifestSha256) > 0 {
-				return clibase.InvalidInputf("a store identifies versions only by number").Hint("use %s for the newest version, or %s@VERSION", ref.Name, ref.Name)
-			}
-			return pullFromStore(cmd.Context(), a, p.store, extstore.Query{Queue: p.Queue, Artifact: ref.Name, Number: int64(ref.Version)}, &p, dest)
-		},
-	}
-	cmd.Flags().StringVar(&p.store, "store", "", storeFlagUsage)
-	c.AddFlags(cmd)
-	p.addFlag(cmd)
-	format.AddFlag(cmd)
-	a.ReportDownloadsAs(cmd, &format)
-	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
-	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
-	cmd.Flags().BoolVar(&p.byIndex, "by-index", false, "download the output of a job array with a directory for each index")
-	return cmd
-}
-
-// pullFlags holds the flags of a download.
-type pullFlags struct {
-	asQueueFlag
-	force, delete bool
-	byIndex       bool
-	tree          bool // download a checkpoint's whole directory
-	store         string
-}
-
-func pullArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, p *pullFlags, ref *pb.ArtifactRef, dest string) error {
-	s, err := a.OpenSession(ctx, c)
-	if err != nil {
-		return err
-	}
-	defer s.SaveAndClose()
-	list, v, err := findVersion(ctx, s, c.Timeout, ref, p.Queue)
-	if err != nil {
-		return err
-	}
-	read := func(v *pb.ArtifactVersion) (*dirtree.Tree, error) {
-		return ReadVersion(ctx, s, v, p.Queue, list.Index, dirtree.Read)
-	}
-	if p.byIndex || arrayoutput.IsNamedBy(ref, v) {
-		output := arrayoutput.Collect(v, slices.Values(list.Artifacts[0].Versions))
-		if err := checkOutputReachable(output, list.UnreachableVersions); err != nil {
-			return err
-		}
-		return s.DiagnoseError(pullArrayOutput(ctx, a, output, read, p, dest))
-	}
-	tree, err := read(v)
-	if err == nil {
-		err = pullInto(ctx, a, tree, p, dest, "download to another directory: llmos data pull "+jobspec.FormatArtifact(ref)+" DIR")
-	}
-	return s.DiagnoseError(err)
-}
-
 // findVersion returns the version that ref names, and the list of the artifact's versions.
 func findVersion(
 	ctx context.Context, s *clibase.Session, timeout time.Duration, ref *pb.ArtifactRef, queue string,
@@ -321,7 +228,9 @@ func findVersion(
 }
 
 // ReadWrittenFiles returns the stored files that a task has written.
-func ReadWrittenFiles(ctx context.Context, s *clibase.Session, timeout time.Duration, ref *pb.ArtifactRef, queue string) (*dirtree.Tree, error) {
+func ReadWrittenFiles(
+	ctx context.Context, s *clibase.Session, timeout time.Duration, ref *pb.ArtifactRef, queue string,
+) (*dirtree.Tree, error) {
 	list, v, err := findVersion(ctx, s, timeout, ref, queue)
 	if err != nil {
 		return nil, err
@@ -337,38 +246,38 @@ func ReadWrittenFiles(ctx context.Context, s *clibase.Session, timeout time.Dura
 
 // ReadVersion returns the entries of a version that exists at the given state index.
 func ReadVersion(
-	ctx context.Context, s *clibase.Session, v *pb.ArtifactVersion, queue string, index uint64, read func(dirtree.Content) (*dirtree.Tree, error),
+	ctx context.Context, s *clibase.Session, v *pb.ArtifactVersion, queue string, index uint64,
+	read func(dirtree.Content) (*dirtree.Tree, error),
 ) (*dirtree.Tree, error) {
-	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-	source := clienttransfer.Source{Creds: s.Creds}
-	source.Read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Manifest: manifest, Chunks: chunks})
-	}
-	source.Offer = func(ctx context.Context) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index, Direct: true})
-	}
-	content, err := clienttransfer.OpenRemote(ctx, v.ManifestSha256, source)
+	content, err := clienttransfer.OpenRemote(ctx, v.ManifestSha256, versionSource(s, v, queue, index))
 	if err != nil {
 		return nil, err
 	}
 	return read(content)
 }
 
-// pullInto downloads a tree into the directory dest, and prints the new path. alternative completes the hint for an
-// existing destination.
-func pullInto(ctx context.Context, a *clibase.App, tree *dirtree.Tree, p *pullFlags, dest, alternative string) error {
-	if !filepath.IsLocal(tree.Name) || filepath.Base(tree.Name) != tree.Name || tree.Name == "." {
-		return clibase.InvalidInputf("the name %q is not valid on this machine", tree.Name)
+func versionSource(s *clibase.Session, v *pb.ArtifactVersion, queue string, index uint64) clienttransfer.Source {
+	exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
+	return clusterSource(s, &pb.ReadContentRequest{Artifact: exact, AsQueue: queue, Index: index})
+}
+
+type contentStream = grpc.ServerStreamingClient[pb.ContentPart]
+
+// clusterSource reads the content that base names, over direct connections where possible.
+func clusterSource(s *clibase.Session, base *pb.ReadContentRequest) clienttransfer.Source {
+	source := clienttransfer.Source{Creds: s.Creds, Version: base.Artifact}
+	source.Read = func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (contentStream, error) {
+		req := proto.CloneOf(base)
+		req.Manifest = manifest
+		req.Chunks = chunks
+		return s.ReadContent(ctx, req)
 	}
-	to := filepath.Join(dest, tree.Name)
-	if _, err := os.Lstat(to); err == nil && !p.force {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).Hint("add --force to update the local copy, or %s", alternative)
+	source.Offer = func(ctx context.Context) (contentStream, error) {
+		req := proto.CloneOf(base)
+		req.Direct = true
+		return s.ReadContent(ctx, req)
 	}
-	if err := Download(ctx, a, tree, to, p.delete); err != nil {
-		return err
-	}
-	a.ReportDownload(to)
-	return nil
+	return source
 }
 
 // Download creates or updates the file or directory dest, and shows the progress. With deletesOthers, it removes the
@@ -388,7 +297,8 @@ func Download(ctx context.Context, a *clibase.App, tree *dirtree.Tree, dest stri
 	}
 	if err == nil && len(outerLinks) > 0 {
 		const maxPathsShown = 10
-		a.EprintData("note: symbolic links lead out of the directory: %s\n", clibase.SanitizeLine(humanize.TruncatedList(outerLinks, maxPathsShown)))
+		a.EprintData("note: symbolic links lead out of the directory: %s\n",
+			clibase.SanitizeLine(humanize.TruncatedList(outerLinks, maxPathsShown)))
 	}
 	return err
 }

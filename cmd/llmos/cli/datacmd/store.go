@@ -42,24 +42,41 @@ func openStore(a *clibase.App, location string) (*extstore.Store, error) {
 	return extstore.Open(location)
 }
 
-// pullFromStore downloads the newest version that matches q into dest.
-func pullFromStore(ctx context.Context, a *clibase.App, location string, q extstore.Query, flags *pullFlags, dest string) error {
-	store, err := openStore(a, location)
+// findInStore returns the newest stored version that ref selects.
+func (p *pull) findInStore(ctx context.Context, kind *sourceKind, ref string) (*extstore.Store, *pb.StoredVersion, error) {
+	q, err := kind.storeQuery(p, ref)
 	if err != nil {
-		return err
+		return nil, nil, err
+	}
+	store, err := openStore(p.a, p.store)
+	if err != nil {
+		return nil, nil, err
 	}
 	q.Queue = cmp.Or(q.Queue, clibase.DefaultQueueName)
 	found, err := store.Find(ctx, q, 1)
 	if err != nil {
+		return nil, nil, err
+	}
+	return store, found[0], nil
+}
+
+func (p *pull) pullFromStore(ctx context.Context, kind *sourceKind, ref string) error {
+	store, v, err := p.findInStore(ctx, kind, ref)
+	if err != nil {
 		return err
 	}
-	if q.Number == 0 && found[0].ArrayJobId != "" {
+	if kind == artifactSource {
+		p.result.Version = new(uint64(v.Number))
+	}
+	if !strings.Contains(ref, "@") && v.ArrayJobId != "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT,
 			"the newest version of %s has only the output of job %s, which is one index of an array",
-			q.Artifact, clibase.SanitizeLine(found[0].ArrayJobId)).
-			Hint("download each index by its version, such as %s@%d", q.Artifact, found[0].Number)
+			ref, clibase.SanitizeLine(v.ArrayJobId)).
+			Hint("download each index by its version, such as %s@%d", ref, v.Number)
 	}
-	return pullParts(ctx, a, found[0].Parts, flags, dest, func(p *pb.StoredPart) clienttransfer.OpenStreamFunc { return store.PartReader(found[0], p) })
+	return p.pullParts(ctx, v.Parts, func(part *pb.StoredPart) clienttransfer.Source {
+		return clienttransfer.Source{Read: store.PartReader(v, part)}
+	})
 }
 
 func listStoredCheckpoints(ctx context.Context, a *clibase.App, s *storeFlags, f *clibase.OutputFormat, job string) error {

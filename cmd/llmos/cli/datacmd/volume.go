@@ -35,7 +35,8 @@ To mount a volume, use "llmos run --volume" or the "volumes" field of a job file
 		Example: volumeExample,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(volumeCreateCommand(a), volumeListCommand(a), volumePullCommand(a), volumeSaveCommand(a), volumeResizeCommand(a),
+	pull := pullSpelling(a, volumeSource, "a volume", "NAME[@VERSION]", "queue", "llmos volume pull mlflow --version 3 old-mlflow")
+	cmd.AddCommand(volumeCreateCommand(a), volumeListCommand(a), pull, volumeSaveCommand(a), volumeResizeCommand(a),
 		volumeRecoverCommand(a), volumeRemoveCommand(a))
 	return cmd
 }

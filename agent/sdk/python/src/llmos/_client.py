@@ -14,13 +14,13 @@ from urllib.parse import quote
 from ._api_client import try_get_client
 from ._callbacks import call_when_done, create_future
 from ._cli import cli_output, flags, run_cli, stream_cli_lines
+from ._data import _PathLike as _PathLike
+from ._data import pull
 from ._error import LlmosError, timeout_error
 from ._job_result import FINAL_STATES, fetch_exception, fetch_job, fetch_result, wait_for_job
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
-
-_PathLike = Union[str, "os.PathLike[str]"]
 
 _CANCEL_POLL_S = 0.01  # first interval at which Job.cancel polls the state; doubles after each poll
 _MAX_CANCEL_POLL_S = 0.5
@@ -203,7 +203,7 @@ class Job:
         The default directory is named after the job's ID. With `force`, the directory can already contain files.
         """
         target = Path(self.id if directory is None else directory)
-        cli_output(["pull", *flags(rank=rank or None, force=force), "--", self.id, str(target)], print_warnings=True)
+        pull(f"job://{self.id}", target, rank=rank, force=force)
         return target
 
     def failed_indices(self) -> List[int]:

@@ -1,13 +1,15 @@
-"""Uploads and downloads artifacts."""
+"""Uploads artifacts, and downloads all kinds of stored files."""
 
 from __future__ import annotations
 
 import json
 import os
-from typing import Optional, Sequence
+from pathlib import Path
+from typing import Optional, Sequence, Union
 
 from ._cli import cli_output, flags
-from ._client import _PathLike
+
+_PathLike = Union[str, "os.PathLike[str]"]
 
 
 def push(path: _PathLike, name: str, *, queue: Optional[str] = None, exclude: Sequence[str] = ()) -> int:
@@ -19,9 +21,29 @@ def push(path: _PathLike, name: str, *, queue: Optional[str] = None, exclude: Se
     return int(json.loads(cli_output(arguments, print_warnings=True))["version"])
 
 
-def pull(name: str, directory: _PathLike = ".", *, force: bool = False) -> None:
-    """Download an artifact into `directory`. `name` is `NAME`, `NAME:TAG` or `NAME@VERSION`.
+def pull(
+    name: str,
+    directory: Optional[_PathLike] = None,
+    *,
+    force: bool = False,
+    delete: bool = False,
+    store: Optional[str] = None,
+    queue: Optional[str] = None,
+    rank: Optional[int] = None,
+    attempt: Optional[int] = None,
+    by_index: bool = False,
+    tree: bool = False,
+    version: Optional[int] = None,
+) -> Path:
+    """Download an artifact, a job's files, a checkpoint or a volume, and return the path of the download.
 
-    With `force`, the call updates an existing copy.
+    `name` is an artifact as `NAME`, `NAME:TAG` or `NAME@VERSION`, or is `job://JOB`, `checkpoint://JOB[@STEP]` or
+    `volume://NAME[@VERSION]`. With `force`, the call updates an existing copy. The other arguments have the same meaning
+    as in `llmos pull`.
     """
-    cli_output(["data", "pull", *flags(force=force), "--", name, os.fspath(directory)], print_warnings=True)
+    arguments = ["pull", "-o", "json", *flags(force=force, delete=delete, store=store, queue=queue)]
+    arguments += flags(rank=rank, attempt=attempt, by_index=by_index, tree=tree, version=version)
+    arguments += ["--", name if "://" in name else f"artifact://{name}"]
+    if directory is not None:
+        arguments.append(os.fspath(directory) or ".")
+    return Path(json.loads(cli_output(arguments, print_warnings=True))["path"])

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, List, Mapping, Optional, Tuple
 
 from ._cli import cli_output, flags
 from ._client import _PathLike
+from ._data import pull
 
 
 @dataclass(frozen=True)
@@ -62,10 +62,7 @@ def pull_volume(name: str, directory: Optional[_PathLike] = None, *, version: Op
     If the volume's job is stopping or has just ended, the call waits until its changes are stored. While a running job uses
     the volume, the call raises `LlmosError` unless you select a stored `version`.
     """
-    arguments = ["volume", "pull", "-o", "json", *flags(version=version, queue=queue), "--", name]
-    if directory is not None:
-        arguments.append(os.fspath(directory))
-    return Path(json.loads(cli_output(arguments))["path"])
+    return pull(f"volume://{name}", directory, version=version, queue=queue)
 
 
 def save_volume(name: str, *, every: Optional[str] = None, queue: Optional[str] = None) -> int:
