@@ -155,7 +155,7 @@ func (w *treeWalker) resolveLink(n *treeNode, info fs.FileInfo) fs.FileInfo {
 			n.link, _ = filepath.Rel(path.Dir(n.path), target)
 		}
 	}
-	if path.IsAbs(n.link) || !n.linksOutside() {
+	if !n.linksOutside() {
 		return info
 	}
 	target, err := w.Root.Stat(w.join(n.path))

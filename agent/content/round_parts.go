@@ -92,7 +92,7 @@ func (mgr *Manager) ReadRoundPart(ctx context.Context, v *pb.ArtifactVersion, re
 		return err
 	}
 	defer func() { _ = c.Close() }()
-	err = read(c.FileReader(0))
+	err = read(dirtree.OpenFile(c, 0))
 	if errors.Is(err, chunk.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())
 	}

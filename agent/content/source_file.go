@@ -117,8 +117,7 @@ func (f *SourceFile) CopyTo(ctx context.Context, out *os.File) error {
 			if err != nil {
 				return err
 			}
-			_, err = out.WriteAt(data, m.Chunk(i).Offset)
-			return err
+			return chunk.WriteWithHoles(out, data, m.Chunk(i).Offset)
 		})
 	}
 	if err := copies.Wait(); err != nil {

@@ -3,12 +3,9 @@ package content
 import (
 	"context"
 	"path"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
 	"llmos/proto/fault"
@@ -50,15 +47,15 @@ func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequ
 		return nil, s.toAPIError(err)
 	}
 	defer source.Close()
-	pieces, problem := findModelFiles(source.Manifest(), req)
+	files, problem := findModelFiles(source.Manifest(), req)
 	if problem != "" {
 		return &pb.ExtractWeightsResponse{Problem: problem}, nil
 	}
-	m, origins, err := chunk.Compose(append(pieces, chunk.Piece{Path: extractedName, Mode: 0o755}))
-	if err != nil {
-		return &pb.ExtractWeightsResponse{Problem: err.Error()}, nil
+	for i := range files {
+		files[i].Base = source
 	}
-	if err := s.copyChunks(ctx, source, m, pieces, origins); err != nil {
+	m, err := s.manager.Store.AddTree(ctx, chunk.TreeSource{Name: extractedName, Files: files})
+	if err != nil {
 		return nil, s.toAPIError(err)
 	}
 	time.AfterFunc(extractedPinTime, func() { s.manager.Store.Unpin(m.Digest()) })
@@ -66,37 +63,8 @@ func (s *Service) ExtractWeights(ctx context.Context, req *pb.ExtractWeightsRequ
 	return &pb.ExtractWeightsResponse{Content: &pb.ArtifactVersion{ManifestSha256: digest[:], ContentName: m.Name(), SizeBytes: m.TotalSize(), Files: ClampFileCount(m.NumFiles())}}, nil
 }
 
-// copyChunks stores and pins the content m, whose chunks are in source.
-func (s *Service) copyChunks(ctx context.Context, source *chunk.Content, m *chunk.Manifest, pieces []chunk.Piece, origins []chunk.Origin) error {
-	c, err := s.manager.Store.OpenComposed(ctx, m, pieces)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	workers, ctx := errgroup.WithContext(ctx)
-	n := min(runtime.GOMAXPROCS(0), chunk.ScaleWorkers(4))
-	for first := range n {
-		workers.Go(func() (err error) {
-			var buf []byte
-			for i := first; i < len(origins) && err == nil; i += n {
-				if err = ctx.Err(); err != nil || c.HasChunk(i) {
-					continue
-				}
-				if buf, err = source.ReadChunk(origins[i].Chunk, buf); err == nil {
-					err = c.WriteChunk(i, buf)
-				}
-			}
-			return err
-		})
-	}
-	if err := workers.Wait(); err != nil {
-		return err
-	}
-	return s.manager.Store.Pin(m.Digest())
-}
-
 // findModelFiles returns the files of the requested checkpoint's model, or why there are none.
-func findModelFiles(m *chunk.Manifest, req *pb.ExtractWeightsRequest) (pieces []chunk.Piece, problem string) {
+func findModelFiles(m *chunk.Manifest, req *pb.ExtractWeightsRequest) (files []chunk.TreeFile, problem string) {
 	root, entry := ".", m.Name()
 	if m.IsTree() {
 		root, entry = savetree.StoredPath(""), req.GetEntryPath()
@@ -115,7 +83,7 @@ func findModelFiles(m *chunk.Manifest, req *pb.ExtractWeightsRequest) (pieces []
 }
 
 // listModelFiles returns the files of a model, which is a directory or a weights file of m.
-func listModelFiles(m *chunk.Manifest, model string) (pieces []chunk.Piece) {
+func listModelFiles(m *chunk.Manifest, model string) (files []chunk.TreeFile) {
 	dir := model
 	_, isFile := m.FindFile(model)
 	if isFile {
@@ -123,7 +91,7 @@ func listModelFiles(m *chunk.Manifest, model string) (pieces []chunk.Piece) {
 	}
 	// A file such as step-10.safetensors is one save among others.
 	isWholeModel := isFile && !checkpoint.IsWeightsShard(path.Base(model))
-	for i, e := range m.Entries {
+	for _, e := range m.Entries {
 		name := path.Base(e.Path)
 		isWeights := path.Ext(name) == checkpoint.WeightsSuffix
 		switch {
@@ -138,7 +106,7 @@ func listModelFiles(m *chunk.Manifest, model string) (pieces []chunk.Piece) {
 		case !isWeights && !slices.Contains(modelFileSuffixes, path.Ext(name)):
 			continue
 		}
-		pieces = append(pieces, chunk.Piece{Path: extractedName + "/" + name, Mode: 0o644, From: m, File: i})
+		files = append(files, chunk.TreeFile{Path: name, Mode: 0o644, Size: e.Size, BasePath: e.Path})
 	}
-	return pieces
+	return files
 }

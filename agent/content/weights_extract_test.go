@@ -29,7 +29,7 @@ func TestFindModelFiles(t *testing.T) {
 		pieces, problem := findModelFiles(m, &pb.ExtractWeightsRequest{EntryPath: c.entry})
 		var got []string
 		for _, p := range pieces {
-			source := strings.TrimPrefix(m.Entries[p.File].Path, savetree.StoredPath("")+"/")
+			source := strings.TrimPrefix(p.BasePath, savetree.StoredPath("")+"/")
 			got = append(got, strings.TrimSuffix(source+"="+path.Base(p.Path), "="+path.Base(source)))
 		}
 		if strings.Join(got, " ")+problem != c.want {

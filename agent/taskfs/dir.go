@@ -20,9 +20,12 @@ const (
 // os.Root: names are relative to the directory and cannot lead out of it. All methods except Close
 // are safe for concurrent use.
 type Dir struct {
-	access           *Access
-	fd               int
-	name             string
+	access *Access
+	fd     int
+	name   string
+	// SeenAs, if set, is the path of the directory in the task's view. An absolute link that starts with it stays inside.
+	SeenAs string
+
 	isOwn            bool // the directory belongs to the task, so it contains nothing hidden
 	isFileSystemRoot bool // absolute paths and links start at the directory
 }

@@ -78,6 +78,9 @@ func (d *Dir) resolveStepwise(name string, follow bool) (dir int, last, real str
 			case err != nil:
 			case links > maxSymlinks:
 				err = unix.ELOOP
+			case d.SeenAs != "" && strings.HasPrefix(target, d.SeenAs+"/"):
+				target = target[len(d.SeenAs):]
+				leave(1)
 			case path.IsAbs(target) && !d.isFileSystemRoot:
 				err = ErrEscapes
 			case path.IsAbs(target):

@@ -11,6 +11,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
+	"llmos/transport/clienttransfer"
 )
 
 // This file publishes a checkpoint as an artifact version, so that a job can use it as an input. Nodes
@@ -64,11 +65,11 @@ func (s *clusterService) prepareTreeEntry(ctx context.Context, st *state.State, 
 	for _, c := range step.Ranks {
 		parts = append(parts, readableCheckpoint(c))
 	}
-	view, err := s.openEntryView(ctx, st, parts, slices.Index(step.Ranks, step.Leader))
+	files, err := s.composeEntry(ctx, st, parts, slices.Index(step.Ranks, step.Leader))
 	if err != nil {
 		return nil, err
 	}
-	digest := view.Manifest.Digest()
+	digest := files.Manifest().Digest()
 	req.ManifestSha256 = digest[:]
 	return func(agent pb.AgentServiceClient) (*pb.ContentStat, error) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -77,7 +78,8 @@ func (s *clusterService) prepareTreeEntry(ctx context.Context, st *state.State, 
 		if err != nil {
 			return nil, err
 		}
-		return view.SendTo(ctx, stream, &pb.SendContentStart{Uploader: &pb.ContentUploader{Id: uploaderID(ctx), Readable: [][]byte{digest[:]}}})
+		start := &pb.SendContentStart{Uploader: &pb.ContentUploader{Id: uploaderID(ctx), Readable: [][]byte{digest[:]}}}
+		return clienttransfer.Upload(ctx, stream, start, files, nil, nil)
 	}, nil
 }
 

@@ -14,6 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 	"llmos/server/jobreport"
+	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/savetree"
 )
@@ -55,14 +56,11 @@ func findReadableCheckpoint(ctx context.Context, st *state.State, req *pb.ReadCo
 	var found *readableContent
 	for _, step := range st.SavedSteps(job.Id) {
 		for _, c := range step.Ranks {
-			isEntry := c.Tree != nil && bytes.Equal(c.Tree.OtherContent.GetManifestSha256(), req.ManifestSha256)
-			if !isEntry && !bytes.Equal(c.ManifestSha256, req.ManifestSha256) {
+			if !bytes.Equal(c.ManifestSha256, req.ManifestSha256) {
 				continue
 			}
-			content := readableCheckpoint(c)
-			content.isTreeEntry = isEntry
-			if found == nil || len(found.nodeIDs) == 0 { // several trees can have the same entry
-				found = content
+			if found == nil || len(found.nodeIDs) == 0 { // several steps can have the same part
+				found = readableCheckpoint(c)
 			}
 		}
 	}
@@ -82,8 +80,8 @@ func readableCheckpoint(c *pb.Checkpoint) *readableContent {
 // errSeparateEntries means that the ranks of a tree saved entries that do not form one file or directory.
 var errSeparateEntries = errors.New("the ranks saved separate checkpoints")
 
-// openEntryView returns the primary entry of parts[main], with the files that the other parts add.
-func (s *clusterService) openEntryView(ctx context.Context, st *state.State, parts []*readableContent, main int) (*clienttransfer.View, error) {
+// composeEntry returns the primary entry of parts[main], with the files that the other parts add.
+func (s *clusterService) composeEntry(ctx context.Context, st *state.State, parts []*readableContent, main int) (*chunk.LocalFiles, error) {
 	tree := &clienttransfer.Tree{}
 	for _, part := range parts {
 		read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
@@ -99,7 +97,11 @@ func (s *clusterService) openEntryView(ctx context.Context, st *state.State, par
 		return nil, errSeparateEntries
 	}
 	merged := savetree.Merge(tree.Indexes, main, tree.Indexes[main].Rank)
-	return tree.View(merged, merged.Primary)
+	entry, err := merged.Tree(tree.Parts, merged.Primary)
+	if err != nil {
+		return nil, err
+	}
+	return entry.Compose(ctx)
 }
 
 // sendFunc is the sending side of a stream that has no gRPC call behind it. Only Send may be called.

@@ -104,13 +104,6 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	if err != nil {
 		return err
 	}
-	if content.isTreeEntry {
-		view, err := s.openEntryView(ctx, st, []*readableContent{content}, 0)
-		if err != nil {
-			return err
-		}
-		return view.Serve(ctx, req, caller.Send)
-	}
 	return s.relayContent(ctx, st, content, req, caller)
 }
 
@@ -174,7 +167,6 @@ type readableContent struct {
 	digest      []byte
 	nodeIDs     []string
 	unreachable error // the result if none of the nodes is ready
-	isTreeEntry bool  // the caller named the primary entry of the tree digest
 
 	reads []*pb.BatchedRead // of a batch that starts with this content
 }

@@ -53,8 +53,7 @@ func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": m.Name()}))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.FormatInt(m.TotalSize(), 10))
-	file := dirtree.Entry{Content: content, Size: m.TotalSize()}
-	_, _ = io.Copy(deadlineWriter{w, http.NewResponseController(w)}, file.Open()) // the client detects a short body
+	_, _ = io.Copy(deadlineWriter{w, http.NewResponseController(w)}, dirtree.OpenFile(content, 0)) // the client detects a short body
 }
 
 // openContent opens the version that base names, with the caller's rights.

@@ -130,7 +130,10 @@ func (a *addOperation) cleanup() {
 func (a *addOperation) copyFiles(ctx context.Context) ([]chunkHashes, error) {
 	m := a.manifest
 	isOnDisk := func(file int) bool { return a.tree[file].Data == nil && a.tree[file].Base == nil }
-	isConcurrent := func(file int) bool { return isOnDisk(file) && m.isLargeFile(file) }
+	isConcurrent := func(file int) bool {
+		base := a.tree[file].Base
+		return m.isLargeFile(file) && (isOnDisk(file) || base != nil && base.store != a.store)
+	}
 	sums := make([][]chunkHashes, len(m.Entries))
 	var progressMu sync.Mutex
 	err := m.forEachFile(ctx, isConcurrent, func(file int) (err error) {

@@ -54,6 +54,12 @@ type Chunk struct {
 	Sum Sum
 }
 
+// Origin identifies a chunk among all content.
+type Origin struct {
+	Content Digest
+	Chunk   int
+}
+
 // Range is the half-open range [From, To) of chunk indices.
 type Range struct{ From, To int }
 

@@ -77,7 +77,7 @@ func (m *Manifest) FileSum(file int) [sha256.Size]byte {
 // OpenFilesForWrite is like OpenForWrite, but allocates space and reuses chunks only for the selected
 // files. The handle does not sync a pending update; see BeginUpdate.
 func (s *Store) OpenFilesForWrite(ctx context.Context, m *Manifest, files FileSet) (*Content, error) {
-	return s.openForWrite(ctx, m, files, s.sharedFilesOf(m, files), files == nil)
+	return s.openForWrite(ctx, m, files, files == nil)
 }
 
 func (s *Store) sharedFilesOf(m *Manifest, files FileSet) sharedFiles {

@@ -26,18 +26,27 @@ const (
 // stampKey is a TreeFile.Stamp.
 type stampKey = [sha256.Size]byte
 
-// cachedFile is the result of hashing one file of a manifest.
-type cachedFile struct {
+// FileHashes is the result of hashing one file of a manifest.
+type FileHashes struct {
 	Spans     []codec.Span
 	Sums      []Sum
 	Checksums []Checksum
+}
+
+// HashesOf returns the hashes of a file without checksums, or nil for a manifest with another hash function.
+func (m *Manifest) HashesOf(file int) *FileHashes {
+	if m.version != manifestV3 {
+		return nil
+	}
+	r := m.chunksOf(file)
+	return &FileHashes{m.Entries[file].spans, m.sums[r.From:r.To], make([]Checksum, r.To-r.From)}
 }
 
 // HashCache holds the hashes of one directory. A nil cache is always empty. Errors are ignored,
 // because a lost cache only makes the client read the files again.
 type HashCache struct {
 	path   string
-	loaded map[stampKey]*cachedFile
+	loaded map[stampKey]*FileHashes
 }
 
 // LoadHashCache reads the cache for the directory root from cacheDir.
@@ -63,9 +72,9 @@ func LoadHashCache(cacheDir, root string) *HashCache {
 }
 
 // find returns the hashes of a file, or nil if the file must be read.
-func (c *HashCache) find(f *TreeFile) *cachedFile {
+func (c *HashCache) find(f *TreeFile) *FileHashes {
 	if c == nil {
-		return nil
+		return f.Hashes
 	}
 	return c.loaded[f.Stamp]
 }
@@ -77,7 +86,7 @@ func (c *HashCache) save(l *LocalFiles) {
 		return
 	}
 	m := l.manifest
-	files := map[stampKey]*cachedFile{}
+	files := map[stampKey]*FileHashes{}
 	isCurrent := true
 	for file, f := range l.files {
 		if f.Stamp == (stampKey{}) {
@@ -86,7 +95,7 @@ func (c *HashCache) save(l *LocalFiles) {
 		isCurrent = isCurrent && c.loaded[f.Stamp] != nil
 		e := m.Entries[file]
 		r := m.chunksOf(file)
-		files[f.Stamp] = &cachedFile{e.spans, m.sums[r.From:r.To], l.checksums[r.From:r.To]}
+		files[f.Stamp] = &FileHashes{e.spans, m.sums[r.From:r.To], l.checksums[r.From:r.To]}
 	}
 	if isCurrent {
 		return

@@ -116,7 +116,7 @@ func (l *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
 	if _, err := l.files[k.File].Reader.ReadAt(dst, k.Offset); err != nil {
 		return nil, err
 	}
-	if computeChecksum(dst) != l.checksums[i] {
+	if l.files[k.File].Hashes == nil && computeChecksum(dst) != l.checksums[i] {
 		l.cache.remove() // the cache may have missed the change
 		return nil, fmt.Errorf("%w: %s has changed since its checksum was computed", ErrSourceChanged, l.manifest.Entries[k.File].Path)
 	}

@@ -122,6 +122,12 @@ func (m *Manifest) SearchPath(path string) int {
 	return sort.Search(len(m.Entries), func(i int) bool { return m.Entries[i].Path >= path })
 }
 
+// FindFile returns the index in m.Entries of the file with the given path.
+func (m *Manifest) FindFile(path string) (file int, found bool) {
+	file = m.SearchPath(path)
+	return file, file < len(m.Entries) && m.Entries[file].Path == path && !m.Entries[file].Dir
+}
+
 // FileChunks returns the range of chunks that belong to a file.
 func (m *Manifest) FileChunks(file int) Range { return m.chunksOf(file) }
 

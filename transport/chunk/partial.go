@@ -29,16 +29,11 @@ const (
 // other content in the store already has are reused. Several handles may write concurrently. The
 // error wraps ErrNoSpace if the whole content does not fit.
 func (s *Store) OpenForWrite(ctx context.Context, m *Manifest) (*Content, error) {
-	return s.openForWrite(ctx, m, nil, s.sharedFilesOf(m, nil), false)
+	return s.openForWrite(ctx, m, nil, false)
 }
 
-// OpenComposed is like OpenForWrite for the result of Compose. If this store has the pieces' content,
-// their files are linked, and are neither read nor allocated again.
-func (s *Store) OpenComposed(ctx context.Context, m *Manifest, pieces []Piece) (*Content, error) {
-	return s.openForWrite(ctx, m, nil, s.sharedPieceFiles(m, pieces), false)
-}
-
-func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, shared sharedFiles, mayDeferSync bool) (*Content, error) {
+func (s *Store) openForWrite(ctx context.Context, m *Manifest, wanted FileSet, mayDeferSync bool) (*Content, error) {
+	shared := s.sharedFilesOf(m, wanted)
 	c, err := s.tryOpenForWrite(ctx, m, wanted, shared)
 	if errors.Is(err, ErrCorrupt) { // the existing copy had a bad manifest and has been removed
 		c, err = s.tryOpenForWrite(ctx, m, wanted, shared)

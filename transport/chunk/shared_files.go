@@ -51,30 +51,6 @@ func (m *Manifest) filesByFirstSum(wanted FileSet) map[uint64][]int {
 	return files
 }
 
-// sharedPieceFiles returns the files of m, which is composed of pieces, whose content is in the store.
-func (s *Store) sharedPieceFiles(m *Manifest, pieces []Piece) sharedFiles {
-	return func(fn func(int, *Content, int) bool) error {
-		isSource := map[Digest]bool{}
-		for _, p := range pieces {
-			if p.From != nil && p.From.digest != m.digest {
-				isSource[p.From.digest] = true
-			}
-		}
-		sources := s.listByLastUse(func(o *contentRecord) bool { return o.complete && isSource[o.digest] })
-		return searchChunks(s, sources, m.filesByFirstSum(nil), func(from *Content) error {
-			if !from.IsComplete() {
-				return nil
-			}
-			for _, p := range pieces {
-				if file, found := m.FindFile(p.Path); found && m.Entries[file].Size > 0 && p.From.digest == from.manifest.digest {
-					fn(file, from, p.File)
-				}
-			}
-			return nil
-		})
-	}
-}
-
 // find returns the source path of each file that linkSharedFiles will link. Those files need no space.
 func (f sharedFiles) find() (shared map[int]string, err error) {
 	err = f(func(file int, from *Content, fromFile int) bool {

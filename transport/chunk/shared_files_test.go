@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestComposedContentLinksFilesAndStillDetectsDamage(t *testing.T) {
+func TestContentLinksFilesOfItsBaseAndStillDetectsDamage(t *testing.T) {
 	store, err := OpenStore(t.TempDir(), Limits{})
 	if err != nil {
 		t.Fatal(err)
@@ -18,12 +18,17 @@ func TestComposedContentLinksFilesAndStillDetectsDamage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pieces := []Piece{{Path: "weights", Mode: 0o755}, {Path: "weights/model", Mode: 0o644, From: tree, File: 1}}
-	m, _, err := Compose(pieces)
+	base, err := store.Open(tree.Digest())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := store.OpenComposed(t.Context(), m, pieces)
+	defer func() { _ = base.Close() }()
+	file := TreeFile{Path: "model", Mode: 0o644, Size: int64(len(data)), Base: base, BasePath: TreeName + "/model"}
+	m, err := store.AddTree(t.Context(), TreeSource{Name: "weights", Files: []TreeFile{file}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := store.Open(m.Digest())
 	if err != nil {
 		t.Fatal(err)
 	}

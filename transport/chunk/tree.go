@@ -45,6 +45,7 @@ type TreeFile struct {
 
 	Reader io.ReaderAt
 	Stamp  [sha256.Size]byte // if not zero, identifies the data in a HashCache
+	Hashes *FileHashes       // if set, the file need not be read; Reader must verify the data
 }
 
 func (f *TreeFile) layout(data io.ReaderAt) []codec.Span {
@@ -188,7 +189,7 @@ func (a *addOperation) addTreeFile(ctx context.Context, i int) ([]chunkHashes, e
 	e.spans = base.manifest.Entries[file].spans
 	var sums []chunkHashes
 	for r := base.manifest.chunksOf(file); r.From < r.To; r.From++ {
-		sums = append(sums, chunkHashes{sum: base.manifest.sums[r.From]})
+		sums = append(sums, chunkHashes{base.manifest.sums[r.From], base.ChunkChecksum(r.From)})
 	}
 	return sums, nil
 }

@@ -289,8 +289,7 @@ func (c *downloadedContent) fetchMissing(ctx context.Context, progress *progress
 	}
 	for file, f := range c.files {
 		if m := c.Manifest(); !m.HasChunkHashes() {
-			whole := dirtree.Entry{Content: c, File: int32(file), Size: m.Entries[file].Size}
-			if matches, err := m.MatchesV1File(file, whole.Open()); !matches {
+			if matches, err := m.MatchesV1File(file, dirtree.OpenFile(c, file)); !matches {
 				return errors.Join(cmp.Or(err, chunk.ErrCorrupt), os.Remove(f.path))
 			}
 		}

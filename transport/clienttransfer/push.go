@@ -19,23 +19,14 @@ import (
 // from the peer are returned as faults. If creds is nil, all chunks travel through the server.
 func SendContent(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], nodeID string, files *chunk.LocalFiles,
 	creds *transport.Credentials, onProgress func(Progress)) (*pb.ContentStat, error) {
-	m := files.Manifest()
-	start := &pb.SendContentStart{NodeId: nodeID, Direct: creds != nil}
-	return upload(stream, start, m, func(wanted []chunk.Range, offer *pb.DirectOffer, send func(*pb.ContentChunk) error) error {
-		t := &directTransfer{creds: creds, offer: offer, manifest: m, progress: newProgressTracker(m, wanted, onProgress)}
-		t.request = func(conn *directConn, i int) (*pb.ContentChunk, error) {
-			return conn.load(m, i, files.ReadChunk)
-		}
-		t.throughServer = func(ranges []chunk.Range) error {
-			return sendChunks(ctx, m, ranges, files.ReadChunk, t.progress, send)
-		}
-		return t.run(ctx, wanted)
-	})
+	return Upload(ctx, stream, &pb.SendContentStart{NodeId: nodeID}, files, creds, onProgress)
 }
 
-// upload implements SendContent. It completes start, and calls sendWanted for the chunks that the node requests.
-func upload(stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, m *chunk.Manifest,
-	sendWanted func(wanted []chunk.Range, offer *pb.DirectOffer, send func(*pb.ContentChunk) error) error) (*pb.ContentStat, error) {
+// Upload implements SendContent. It completes start, which holds the node or the uploader.
+func Upload(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart,
+	files *chunk.LocalFiles, creds *transport.Credentials, onProgress func(Progress)) (*pb.ContentStat, error) {
+	m := files.Manifest()
+	start.Direct = creds != nil
 	digest, text := m.Digest(), m.Encode()
 	start.ManifestSha256 = digest[:]
 	start.ManifestBytes = int64(len(text))
@@ -58,10 +49,15 @@ func upload(stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentO
 	if response, err = s.receive(); err != nil {
 		return nil, err
 	}
-	err = sendWanted(rangesFromProto(m, response.GetChunksWanted()), response.GetOffer(), func(k *pb.ContentChunk) error {
-		return s.send(&pb.SendContentInput{Input: &pb.SendContentInput_Chunk{Chunk: k}})
-	})
-	if err != nil {
+	wanted := rangesFromProto(m, response.GetChunksWanted())
+	t := &directTransfer{creds: creds, offer: response.GetOffer(), manifest: m, progress: newProgressTracker(m, wanted, onProgress)}
+	t.request = func(conn *directConn, i int) (*pb.ContentChunk, error) { return conn.load(m, i, files.ReadChunk) }
+	t.throughServer = func(ranges []chunk.Range) error {
+		return sendChunks(ctx, m, ranges, files.ReadChunk, t.progress, func(k *pb.ContentChunk) error {
+			return s.send(&pb.SendContentInput{Input: &pb.SendContentInput_Chunk{Chunk: k}})
+		})
+	}
+	if err := t.run(ctx, wanted); err != nil {
 		return nil, err
 	}
 	if err := stream.CloseSend(); err != nil {

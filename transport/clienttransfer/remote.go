@@ -21,7 +21,7 @@ import (
 
 const (
 	// windowChunks is the number of chunks that a sequential reader requests at a time.
-	windowChunks = 8
+	windowChunks = 32
 	// maxIndexWindowBytes limits an index that is requested as a whole.
 	maxIndexWindowBytes = 64 << 20
 )
@@ -69,7 +69,7 @@ func OpenRemote(ctx context.Context, digest []byte, source Source) (*Remote, err
 	if err != nil {
 		return nil, err
 	}
-	r := &Remote{Source: source, ctx: ctx, next: -1}
+	r := &Remote{Source: source, ctx: ctx}
 	err = source.retry(ctx, func() (err error) {
 		r.manifest, err = FetchManifest(ctx, d, source.Read)
 		return err
@@ -89,14 +89,19 @@ func (r *Remote) ReadChunk(i int, _ []byte) ([]byte, error) {
 	wanted := chunk.Range{From: i, To: i + 1}
 	if index := dirtree.IndexChunks(m); i == index.From && index.To > i && sizeOfRanges(m, []chunk.Range{index}) <= maxIndexWindowBytes {
 		wanted = index
-	} else if i == r.next {
+	} else if r.next <= i && i < r.next+windowChunks && r.next > 0 { // concurrent readers can arrive out of order
 		wanted.To = min(i+windowChunks, m.FileChunks(m.Chunk(i).File).To)
 	}
-	r.next = i + 1
+	r.next = max(i+1, min(r.next, i+windowChunks))
 	if data, isPresent := r.window.chunks.LoadAndDelete(i); isPresent {
 		return data.([]byte), nil
 	}
-	r.window.chunks.Clear()
+	r.window.chunks.Range(func(k, _ any) bool {
+		if k := k.(int); k < i-windowChunks || k > i+windowChunks {
+			r.window.chunks.Delete(k)
+		}
+		return true
+	})
 	var data any
 	err := r.retry(r.ctx, func() error {
 		err := r.fetchRanges(r.ctx, &r.window, []chunk.Range{wanted}, &progressTracker{})

@@ -373,7 +373,7 @@ func CanKeep(existing fs.FileInfo, e *Entry) bool {
 }
 
 func hasAttributes(info fs.FileInfo, e *Entry) bool {
-	return (!hasUnixModes || info.Mode() == e.Mode) && (e.Modified == 0 || encodeTime(info.ModTime()) == e.Modified)
+	return (!hasUnixModes || info.Mode() == e.Mode) && (e.Modified == 0 || EncodeTime(info.ModTime()) == e.Modified)
 }
 
 func (w *writer) copyFile(e *Entry, name string) error {

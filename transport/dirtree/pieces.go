@@ -83,7 +83,7 @@ func (l *Listing) Divide(few int) (pieces []*Piece) {
 func (p *Piece) add(e *ListedEntry) {
 	e.piece = p
 	p.Entries = append(p.Entries, e)
-	e.Offset = p.size
+	e.pieceOffset = p.size
 	p.size += e.Size
 }
 
@@ -204,17 +204,21 @@ func (l *Listing) readFile(e *ListedEntry, o ReadOptions, read func(*os.File) er
 }
 
 func (e *ListedEntry) matches(info fs.FileInfo, isLive bool) bool {
-	isUnchanged := info.Size() == e.Size && encodeTime(info.ModTime()) == e.Modified
+	isUnchanged := info.Size() == e.Size && EncodeTime(info.ModTime()) == e.Modified
 	return info.Mode().IsRegular() && isListedFile(info, e.Stat) && (isLive || isUnchanged)
 }
 
 // ReadAt implements io.ReaderAt for a range within the piece. A failure is an *EntryError.
 func (p *Piece) ReadAt(dst []byte, at int64) (n int, _ error) {
-	for i := sort.Search(len(p.Entries), func(i int) bool { return p.Entries[i].Offset > at }) - 1; n < len(dst); i++ {
+	for i := sort.Search(len(p.Entries), func(i int) bool { return p.Entries[i].pieceOffset > at }) - 1; n < len(dst); i++ {
 		e := p.Entries[i]
-		from := at + int64(n) - e.Offset
+		from := at + int64(n) - e.pieceOffset
 		part := dst[n:][:min(int64(len(dst)-n), e.Size-from)]
-		if err := p.listing.readFile(e, ReadOptions{}, func(f *os.File) error { return chunk.ReadSparse(f, part, from) }); err != nil {
+		if e.Content != nil {
+			if _, err := new(Reader).Open(&e.Entry).ReadAt(part, from); err != nil {
+				return n, err
+			}
+		} else if err := p.listing.readFile(e, ReadOptions{}, func(f *os.File) error { return chunk.ReadSparse(f, part, from) }); err != nil {
 			return n, err
 		}
 		n += len(part)

@@ -182,7 +182,7 @@ func ReadPieces(pieces *Tree) (*Tree, error) {
 				data = *byName[piece]
 				delete(byName, piece)
 			}
-			data.Modified = encodeTime(h.ModTime)
+			data.Modified = EncodeTime(h.ModTime)
 			return r.add(h.Name, h, data)
 		})
 		if err != nil {

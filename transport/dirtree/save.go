@@ -200,7 +200,7 @@ func SaveImport(ctx context.Context, store *chunk.Store, im *chunk.Import, name 
 		for _, e := range l.Entries {
 			if e.piece != nil {
 				file, _ := m.FindFile(joinPath(name, e.piece.Name))
-				record(joinPath(name, e.Path), file, e.Offset)
+				record(joinPath(name, e.Path), file, e.pieceOffset)
 			}
 		}
 	})
@@ -253,4 +253,29 @@ func (l *Listing) hashOnce(ctx context.Context, onRead func(bytes int64)) (*chun
 		cache = chunk.LoadHashCache(filepath.Join(dir, "llmos", "hashes"), l.Entries[0].DiskPath())
 	}
 	return chunk.HashFiles(ctx, l.Name, append(files, l.IndexFiles()...), cache, onRead)
+}
+
+// Compose returns stored entries as new content for an upload. The files keep their hashes, so Compose reads no data
+// unless the tree exceeds the limits of a manifest.
+func (t *Tree) Compose(ctx context.Context) (*chunk.LocalFiles, error) {
+	l := &Listing{Name: t.Name}
+	inodes := map[[2]any]uint64{}
+	for i, stored := range t.Entries {
+		e := &ListedEntry{Entry: stored}
+		if group := [2]any{e.Content, e.Link}; e.Mode.IsRegular() && e.Link != "" {
+			inodes[group] = cmp.Or(inodes[group], uint64(i))
+			e.Stat = Stat{Inode: inodes[group], Links: 2}
+		}
+		l.Entries = append(l.Entries, e)
+	}
+	slices.SortFunc(l.Entries, func(a, b *ListedEntry) int { return comparePaths(a.Path, b.Path) })
+	var files []chunk.TreeFile
+	for _, p := range l.Divide(MaxOwnFiles) {
+		f := p.Describe(chunk.TreeFile{Reader: io.NewSectionReader(p, 0, p.size)})
+		if e := p.Entries[0]; !p.isPack && e.IsWholeFile() {
+			f.Hashes = e.Content.Manifest().HashesOf(int(e.File))
+		}
+		files = append(files, f)
+	}
+	return chunk.HashFiles(ctx, l.Name, append(files, l.IndexFiles()...), nil, nil)
 }

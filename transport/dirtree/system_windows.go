@@ -46,7 +46,7 @@ func (e *ListedEntry) describe(info fs.FileInfo) {
 	}
 	err = windows.GetFileInformationByHandleEx(handle, windows.FileBasicInfo, (*byte)(unsafe.Pointer(&times)), uint32(unsafe.Sizeof(times)))
 	if err == nil {
-		e.Modified = encodeTime(time.Unix(0, times.modified.Nanoseconds())) // the directory's copy of the time can be older
+		e.Modified = EncodeTime(time.Unix(0, times.modified.Nanoseconds())) // the directory's copy of the time can be older
 		e.Stat = Stat{Inode: uint64(id.FileIndexHigh)<<32 | uint64(id.FileIndexLow), ChangedNS: times.changed.Nanoseconds()}
 	}
 }

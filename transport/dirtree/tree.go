@@ -37,6 +37,15 @@ type Content interface {
 	ReadChunk(i int, dst []byte) ([]byte, error)
 }
 
+// ManifestOnly is Content whose data the caller provides in another way.
+type ManifestOnly struct{ Of *chunk.Manifest }
+
+// Manifest implements Content.
+func (c ManifestOnly) Manifest() *chunk.Manifest { return c.Of }
+
+// ReadChunk implements Content, and always fails.
+func (c ManifestOnly) ReadChunk(int, []byte) ([]byte, error) { return nil, chunk.ErrNotFound }
+
 // Tree is a file, or a directory with everything in it.
 type Tree struct {
 	Name    string  // of the file or directory
@@ -63,8 +72,8 @@ type Entry struct {
 // modifiedAtEpoch stands for the Unix epoch, which reproducible builds give to their files.
 const modifiedAtEpoch = math.MinInt64
 
-// encodeTime returns the value of Entry.Modified for a known time.
-func encodeTime(t time.Time) int64 { return cmp.Or(t.UnixNano(), modifiedAtEpoch) }
+// EncodeTime returns the value of Entry.Modified for a known time.
+func EncodeTime(t time.Time) int64 { return cmp.Or(t.UnixNano(), modifiedAtEpoch) }
 
 // ModTime returns the modification time, or the zero time if it is unknown.
 func (e *Entry) ModTime() time.Time {
@@ -108,6 +117,9 @@ func (e *Entry) Chunks() chunk.Range {
 
 // Open returns a reader for the data of a regular file.
 func (e *Entry) Open() io.Reader { return new(Reader).Open(e) }
+
+// OpenFile returns a reader for a whole file of the manifest.
+func OpenFile(c Content, file int) io.Reader { return new(Reader).openManifestFile(c, file) }
 
 // A Reader reads the data of one entry at a time. It keeps the last chunk, which can hold many small files.
 type Reader struct {
@@ -251,7 +263,7 @@ func (t *Tree) validate() error {
 }
 
 // ErrInvalid marks content that no release has written. The content matches its digest, so no other copy helps.
-var ErrInvalid = fmt.Errorf("%w: invalid directory index", chunk.ErrUnsupportedSource)
+var ErrInvalid = errors.New("invalid directory index")
 
 func invalidError(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))

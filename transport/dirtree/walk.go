@@ -41,16 +41,16 @@ type Listing struct {
 	isImport  bool // the times are cleared, and hard links lead to the store's files
 }
 
-// ListedEntry is an entry of a Listing. Its Content is nil, its Offset is in its piece, and only a symbolic link
-// has a Link.
+// ListedEntry is an entry of a Listing. The entries of a walk have no Content, and only symbolic links have a Link.
 type ListedEntry struct {
 	Entry
 	Stat Stat
 
-	source    *source
-	first     *ListedEntry // of the hard links to the file
-	piece     *Piece
-	isOmitted bool
+	source      *source
+	first       *ListedEntry // of the hard links to the file
+	piece       *Piece
+	pieceOffset int64
+	isOmitted   bool
 }
 
 // Stat has the system's description of a file. They are zero where the system lacks them.
@@ -170,7 +170,7 @@ func Walk(ctx context.Context, root chunk.Root, top, name string, o WalkOptions)
 }
 
 func (w *walker) newEntry(name string, info fs.FileInfo) *ListedEntry {
-	e := &ListedEntry{Path: name, Modified: encodeTime(info.ModTime()), source: w.source}
+	e := &ListedEntry{Path: name, Modified: EncodeTime(info.ModTime()), source: w.source}
 	e.Mode = fileMode(info.Mode().Type(), unixMode(info.Mode()))
 	if info.Mode().IsRegular() {
 		e.Size = info.Size()

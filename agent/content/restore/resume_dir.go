@@ -16,6 +16,7 @@ import (
 	"llmos/agent/content/taskdir"
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
 	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
@@ -37,6 +38,14 @@ type resumeStaging struct {
 	inTmpfs  bool
 	// A private checkpoint directory starts empty, so it needs a copy of every save.
 	needsCopies bool
+
+	staged map[string]*stagedFile // by the path in the tree
+}
+
+// stagedFile is a file in the work directory.
+type stagedFile struct {
+	path     string
+	isLinked bool // others use the same file
 }
 
 // fileGroup identifies the files that are staged together.
@@ -55,29 +64,29 @@ func (rs *Restorer) stageMerged(ctx context.Context, a *pb.Assignment, tree *sta
 	s := &resumeStaging{manager: rs.manager, tree: tree, scope: taskdir.RestoreScope(a), uid: uid, gid: gid, work: dir + ".parts", inTmpfs: rs.manager.Memory().ContainsPath(dir)}
 	parent, _ := rs.manager.Task(a).LocateCheckpointDir()
 	s.needsCopies = parent == exec.HomeDir(rs.manager.Site().TaskDir(a.GetTask().GetId())) && rs.manager.Task(a).MemoryDir() == ""
-	if err := os.RemoveAll(s.work); err != nil {
+	if err := removeall.Writable(s.work); err != nil {
 		return err
 	}
 	if err := os.Mkdir(s.work, 0o700); err != nil {
 		return err
 	}
-	defer os.RemoveAll(s.work)
-	staged, err := s.stageFiles(ctx)
-	if err != nil {
+	defer func() { _ = removeall.Writable(s.work) }()
+	if err := s.stageFiles(ctx); err != nil {
 		return err
 	}
 	merged := filepath.Join(s.work, taskdir.ResumeDirName)
-	if err := assembleTree(tree.merged, staged, merged, uid, gid); err != nil {
+	if err := s.assemble(ctx, merged); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(dir); err != nil {
+	if err := removeall.Writable(dir); err != nil {
 		return err
 	}
 	return os.Rename(merged, dir)
 }
 
-// stageFiles returns the location of each staged file, by its path in the tree.
-func (s *resumeStaging) stageFiles(ctx context.Context) (map[string]string, error) {
+// stageFiles fills s.staged.
+func (s *resumeStaging) stageFiles(ctx context.Context) error {
+	s.staged = map[string]*stagedFile{}
 	tree := s.tree
 	isStored := make([]bool, len(tree.parts))
 	for i, part := range tree.parts {
@@ -86,32 +95,28 @@ func (s *resumeStaging) stageFiles(ctx context.Context) (map[string]string, erro
 	groups := map[fileGroup][]savetree.File{}
 	tree.forEachFile(func(e *savetree.Entry, f savetree.File) {
 		if !tree.onDemand[f.Path] {
+			s.staged[f.Path] = &stagedFile{path: filepath.Join(s.work, strconv.Itoa(len(s.staged))), isLinked: true}
 			group := fileGroup{part: f.Part, writable: s.needsCopies && checkpoint.IsImmutable(e), direct: !isStored[f.Part] && !tree.plan.Likely[f.Path]}
 			groups[group] = append(groups[group], f)
 		}
 	})
 	if err := s.fetchLikelyFiles(ctx); err != nil {
-		return nil, err
+		return err
 	}
-	staged := map[string]string{}
 	staging, ctx := errgroup.WithContext(ctx)
 	staging.SetLimit(chunk.ScaleWorkers(maxConcurrentCopies))
 	for group, files := range groups {
-		dir := filepath.Join(s.work, "group"+strconv.Itoa(len(staged)))
 		if !group.direct {
-			for _, f := range files {
-				staged[f.Path] = filepath.Join(dir, f.Stored)
-			}
-			staging.Go(func() error { return s.stageFromStore(ctx, group, files, dir) })
+			staging.Go(func() error { return s.stageFromStore(ctx, group, files) })
 			continue
 		}
 		for _, f := range files {
-			to := filepath.Join(s.work, "file"+strconv.Itoa(len(staged)))
-			staged[f.Path] = to
-			staging.Go(func() error { return tree.parts[f.Part].ExplainReadError(s.copyFromPeers(ctx, f, to)) })
+			staging.Go(func() error {
+				return tree.parts[f.Part].ExplainReadError(s.copyFromPeers(ctx, f, s.staged[f.Path].path))
+			})
 		}
 	}
-	return staged, staging.Wait()
+	return staging.Wait()
 }
 
 // fetchLikelyFiles fetches the files that the rank will read into the store, from which the rank's next
@@ -140,7 +145,7 @@ func (s *resumeStaging) fetchLikelyFiles(ctx context.Context) error {
 	return part.Use(ctx, files, func(*checkpoint.Store) error { return nil })
 }
 
-func (s *resumeStaging) stageFromStore(ctx context.Context, group fileGroup, files []savetree.File, dir string) error {
+func (s *resumeStaging) stageFromStore(ctx context.Context, group fileGroup, files []savetree.File) error {
 	part := s.tree.parts[group.part]
 	m, err := part.Manifest(ctx)
 	if err != nil {
@@ -150,7 +155,7 @@ func (s *resumeStaging) stageFromStore(ctx context.Context, group fileGroup, fil
 	for _, f := range files {
 		byStored[f.Stored] = f
 	}
-	o := dirtree.StageOptions{UID: s.uid, GID: s.gid, RequestedAt: part.RequestedAt()}
+	o := chunk.StageOptions{UID: s.uid, GID: s.gid, RequestedAt: part.RequestedAt()}
 	o.Files = m.SelectFiles(func(file int) bool {
 		_, found := byStored[m.Entries[file].Path]
 		return found
@@ -167,8 +172,18 @@ func (s *resumeStaging) stageFromStore(ctx context.Context, group fileGroup, fil
 		if group.writable {
 			o.Access = chunk.ReadWrite
 		}
-		_, err := dirtree.Stage(ctx, store.Store, part.Digest(), dir, o)
-		return err
+		return store.Stage(ctx, part.Digest(), o, func(_ *chunk.Content, stager *chunk.Stager) error {
+			return chunk.ForEachParallel(ctx, len(files), func(i int, _ []byte) (err error) {
+				file, found := m.FindFile(files[i].Stored)
+				if !found {
+					return chunk.ErrNotFound
+				}
+				staged := s.staged[files[i].Path]
+				_ = os.Remove(staged.path) // an earlier try can have left the file
+				staged.isLinked, err = stager.Place(ctx, file, staged.path, time.Unix(0, files[i].Modified))
+				return err
+			})
+		})
 	})
 }
 
@@ -204,37 +219,25 @@ func stagingAccess(store *checkpoint.Store, inTmpfs bool) chunk.AccessMode {
 	return chunk.ReadWrite
 }
 
-// assembleTree creates the directory top, with links to the staged files. It omits the files that
-// were not staged.
-func assembleTree(tree *savetree.Index, staged map[string]string, top string, uid, gid int) error {
-	if err := os.Mkdir(top, 0o700); err != nil {
+// assemble creates the directory top from the staged files.
+func (s *resumeStaging) assemble(ctx context.Context, top string) error {
+	var parts []dirtree.Content
+	for _, m := range s.tree.manifests {
+		parts = append(parts, dirtree.ManifestOnly{Of: m})
+	}
+	files, err := s.tree.merged.Tree(parts, "")
+	if err != nil {
 		return err
 	}
-	for i := range tree.Entries {
-		for _, f := range tree.Entries[i].Files {
-			to := filepath.Join(top, f.Path)
-			err := os.MkdirAll(filepath.Dir(to), 0o755)
-			switch {
-			case err != nil:
-			case f.Mode.IsDir():
-				err = os.MkdirAll(to, 0o755)
-			case staged[f.Path] != "":
-				err = os.Link(staged[f.Path], to)
-			case !f.Mode.IsRegular():
-				err = os.Symlink(f.Link, to)
-			}
-			if err != nil {
-				return err
-			}
+	files = files.Select(func(e *dirtree.Entry) bool { return !s.tree.onDemand[e.Path] })
+	files.Entries[0].Mode = fs.ModeDir | 0o700
+	o := dirtree.ExtractOptions{Owner: dirtree.OwnerOrNil(s.uid, s.gid)}
+	o.Place = func(e *dirtree.Entry, dst string) (dirtree.Placement, error) {
+		staged := s.staged[e.Path]
+		if staged.isLinked {
+			return dirtree.Linked, os.Rename(staged.path, dst)
 		}
+		return dirtree.Placed, os.Rename(staged.path, dst)
 	}
-	if uid < 0 {
-		return nil
-	}
-	return filepath.WalkDir(top, func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.Type().IsRegular() {
-			return err
-		}
-		return os.Lchown(name, uid, gid)
-	})
+	return files.Extract(ctx, top, o)
 }

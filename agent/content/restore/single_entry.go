@@ -223,6 +223,9 @@ func copyTree(ctx context.Context, d *taskdir.CheckpointDir, from *taskfs.Dir, n
 	if err = errors.Join(err, ctx.Err()); err != nil {
 		return err
 	}
+	if target, err := from.Readlink(name); err == nil {
+		return d.Root.Symlink(target, to)
+	}
 	if info.IsDir() {
 		children, err := chunk.ReadDirNames(from, name, -1)
 		if err == nil {
@@ -238,5 +241,5 @@ func copyTree(ctx context.Context, d *taskdir.CheckpointDir, from *taskfs.Dir, n
 	if path.Dir(name) != "." && from.Name() == filepath.Join(d.Root.Name(), taskdir.ResumeDirName) {
 		return d.Root.Link(path.Join(taskdir.ResumeDirName, name), to)
 	}
-	return taskdir.CopyFile(from, name, d.Root, to, 0o644)
+	return taskdir.CopyFile(from, name, d.Root, to, info.Mode().Perm()|0o200)
 }

@@ -12,7 +12,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -114,8 +114,17 @@ func (res *Results) stampOutput(ctx context.Context, a *pb.Assignment, out *pb.O
 		return nil, err
 	}
 	defer func() { _ = root.Close() }()
+	l, err := dirtree.Walk(ctx, root, top, top, dirtree.WalkOptions{})
+	if err != nil {
+		return nil, err
+	}
 	stamps := fileStamps{}
-	return stamps, stamps.add(ctx, root, top, ".", maxSharedOutputDepth)
+	for _, e := range l.Entries {
+		if stamps[e.Path] = dirStamp; !e.Mode.IsDir() {
+			stamps[e.Path] = fmt.Sprint(e.Stat.Size, e.Stat.ModifiedNS)
+		}
+	}
+	return stamps, l.CheckComplete()
 }
 
 // openForStamps opens the base directory of an output. The private directory needs the agent's rights, because
@@ -133,33 +142,4 @@ func (res *Results) openForStamps(a *pb.Assignment, dir string) (*taskfs.Dir, er
 		return nil, err
 	}
 	return site.OpenTaskDir(a, access.AsAgent(), dir)
-}
-
-func (s fileStamps) add(ctx context.Context, root *taskfs.Dir, top, name string, depth int) error {
-	if len(s) >= maxSharedOutputFiles || depth == 0 {
-		return errOutputTooLarge
-	}
-	stat := root.Lstat
-	if name == "." {
-		stat = root.Stat
-	}
-	info, err := stat(path.Join(top, name))
-	if err != nil {
-		return err
-	}
-	if !info.IsDir() {
-		s[name] = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
-		return ctx.Err()
-	}
-	s[name] = dirStamp
-	children, err := chunk.ReadDirNames(root, path.Join(top, name), maxSharedOutputFiles)
-	if err != nil {
-		return err
-	}
-	for _, child := range children {
-		if err := s.add(ctx, root, top, path.Join(name, child), depth-1); err != nil {
-			return err
-		}
-	}
-	return nil
 }

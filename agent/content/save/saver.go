@@ -451,7 +451,9 @@ func (sv *Saver) openDirs() bool {
 	if !sv.openRoot(&sv.workRoot, sv.workDir) || !sv.openRoot(&sv.homeRoot, sv.homeDir) || !sv.openRoot(&sv.memoryRoot, sv.memoryDir) {
 		return false
 	}
-	sv.hasRoots.Store(true)
+	if !sv.hasRoots.Swap(true) {
+		sv.workRoot.SeenAs = cmp.Or(sv.manager.Site().StableWorkdir(sv.task.Assignment), sv.workDir)
+	}
 	if a := sv.task.Assignment; sv.shared == nil && taskdir.RecordsTree(a) && sv.scanDir != "" {
 		root, dir := sv.rootAndRelPath(sv.scanDir)
 		if d := (&taskdir.CheckpointDir{Root: root, Path: dir}); sv.task.IsLastingDir(d) {

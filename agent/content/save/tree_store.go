@@ -2,6 +2,7 @@ package save
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"path"
@@ -11,10 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/agent/checkpoint"
-	"llmos/agent/content"
 	"llmos/agent/content/taskdir"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -116,14 +117,30 @@ func (sv *Saver) newPartRef(m *chunk.Manifest, e *savetree.Entry, name string, s
 	return ref, err
 }
 
+// describeEntry returns the size of a save, and a hash of its paths and data.
+func describeEntry(entry *dirtree.Tree) *pb.CheckpointContent {
+	described := &pb.CheckpointContent{}
+	hash := sha256.New()
+	for _, e := range entry.Entries {
+		if e.Mode.IsRegular() {
+			described.Files++
+			described.SizeBytes += e.Size
+			_, _ = fmt.Fprintf(hash, "%q %x\n", path.Join(entry.Name, e.Path), e.Content.Manifest().FileSum(int(e.File)))
+		}
+	}
+	described.ManifestSha256 = hash.Sum(nil)
+	return described
+}
+
 func (sv *Saver) describeTree(m *chunk.Manifest, plan *checkpoint.TreePlan, users taskdir.DirUsers) (*pb.CheckpointTree, error) {
-	entry, _, err := savetree.Merge([]*savetree.Index{plan.Stored}, 0, sv.baseKey.Rank).Compose([]*chunk.Manifest{m}, plan.Index.Primary)
+	merged := savetree.Merge([]*savetree.Index{plan.Stored}, 0, sv.baseKey.Rank)
+	entry, err := merged.Tree([]dirtree.Content{dirtree.ManifestOnly{Of: m}}, plan.Index.Primary)
 	if err != nil {
 		return nil, err
 	}
-	digest := entry.Digest()
-	tree := &pb.CheckpointTree{State: pb.TreeState_TREE_STATE_FINISHED, Saves: savesToProto(plan.Saves...), First: plan.First, Explicit: plan.Explicit,
-		OtherContent: &pb.CheckpointContent{ManifestSha256: digest[:], SizeBytes: entry.TotalSize(), Files: content.ClampFileCount(entry.NumFiles())}}
+	tree := &pb.CheckpointTree{State: pb.TreeState_TREE_STATE_FINISHED, First: plan.First, Explicit: plan.Explicit}
+	tree.Saves = savesToProto(plan.Saves...)
+	tree.OtherContent = describeEntry(entry)
 	model, final := checkpoint.FindTreeModels(m, plan.Index, &plan.Primary, sv.tree.assignment.GetCheckpoint().GetModel())
 	tree.Model = modelToProto(model)
 	tree.FinalModel = modelToProto(final)

@@ -1,6 +1,7 @@
 package taskdir
 
 import (
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -79,7 +80,11 @@ func CopyFile(from *taskfs.Dir, name string, to *taskfs.Dir, toName string, perm
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
+	if info, statErr := in.Stat(); statErr == nil && info.Sys().(*syscall.Stat_t).Blocks*512 < info.Size() { // the file has holes
+		err = chunk.MirrorFile(context.Background(), out, in, info.Size())
+	} else {
+		_, err = io.Copy(out, in) // uses reflinks if the file system supports them
+	}
 	if err == nil {
 		err = to.SetPermissions(out, perm) // the umask has applied to the new file
 	}
