@@ -22,6 +22,13 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == oldkernel.Subcommand {
 		os.Exit(oldkernel.Main(os.Args[2:]))
 	}
+	if len(os.Args) > 1 && os.Args[1] == roundTripSubcommand {
+		if err := runRoundTripStep(os.Args[2:]); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
+	}
 	os.Exit(m.Run())
 }
 
