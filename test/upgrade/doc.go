@@ -7,6 +7,9 @@
 // The archives named COMMIT-tail.tar.gz contain the directory of a server that was killed at least 2,000
 // log entries after its last snapshot, and the state hash and the objects that the server last reported.
 //
+// The archives named COMMIT-content.tar.gz contain directories that the release stored by each route and in each
+// encoding. Tests pull those directories, and use them in tasks on a new node.
+//
 // Other tests build a release and upgrade a running cluster of it, one process at a time. Those tests
 // need the release's commit and run only in make e2e-upgrade.
 package upgrade

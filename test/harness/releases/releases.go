@@ -5,8 +5,8 @@
 //  1. Append a row to releases.txt, and raise the number in the file VERSION.
 //  2. Add the release to the table in CHANGELOG.md, and start the next section there.
 //  3. Record its logs with TestGenerateCompatibilityTestdataForRelease in package fsm.
-//  4. Record its data directories with TestGenerateDataDirFixtureForRelease and
-//     TestGenerateDataDirFixtureWithLongTail in test/upgrade.
+//  4. Record its data directories with TestGenerateDataDirFixtureForRelease,
+//     TestGenerateDataDirFixtureWithLongTail and TestGenerateDataDirFixtureWithContent in test/upgrade.
 package releases
 
 import (
