@@ -17,6 +17,7 @@ import (
 	"llmos/server/api"
 	"llmos/server/auth"
 	"llmos/server/controller"
+	"llmos/server/dirformat"
 	"llmos/server/follower"
 	"llmos/server/jobreport"
 	"llmos/server/notifier"
@@ -175,6 +176,8 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 		ServerAddrs: s.serverAddrs, Servers: s.Servers, CommandDir: s.cfg.PoolCommandDir, Log: s.log})
 	config := s.controllerConfig()
 	config.AwaitsPoolHosts = t.pools.AwaitsHosts
+	formats := dirformat.NewCache(s.agentClient)
+	config.ContentFormat = formats.Format
 	t.ctl = controller.New(config, t.lastState, 0)
 	s.reader.Enable(term)
 	s.leaderTerm.Store(t)
@@ -196,6 +199,9 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 			}})
 	})
 	calls.Go(func() { t.pools.Run(ctx) })
+	calls.Go(func() {
+		formats.Run(ctx, func() { t.enqueueEvent(ctx, controller.FormatLookupDone{}) })
+	})
 	t.runController()
 	calls.Wait()
 	s.leaderTerm.CompareAndSwap(t, nil)

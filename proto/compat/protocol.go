@@ -71,14 +71,22 @@ func OutdatedPeerError(peer string) error {
 		Hint("to finish the upgrade to llmos 0.%d, follow the output of: llmos upgrade", PreviousRelease)
 }
 
-// CheckClient returns an error if the values of ProtocolMetadataKey identify a release before
-// PreviousRelease. A caller that sends no valid version, such as curl, is accepted.
-func CheckClient(values []string) error {
+// ClientRelease returns the release that the values of ProtocolMetadataKey identify. A caller that sends no
+// valid version, such as curl, counts as this release.
+func ClientRelease(values []string) uint32 {
 	if len(values) != 1 {
-		return nil
+		return ProtocolVersion
 	}
 	protocol, err := strconv.ParseUint(values[0], 10, 32)
-	if err != nil || IsSupported(uint32(protocol)) {
+	if err != nil {
+		return ProtocolVersion
+	}
+	return Release(uint32(protocol))
+}
+
+// CheckClient returns an error if the values of ProtocolMetadataKey identify a release before PreviousRelease.
+func CheckClient(values []string) error {
+	if ClientRelease(values) >= PreviousRelease {
 		return nil
 	}
 	const format = "this client or gateway is older than llmos 0.%d, the oldest release that servers of llmos 0.%d accept"

@@ -84,12 +84,7 @@ var errSeparateEntries = errors.New("the ranks saved separate checkpoints")
 func (s *clusterService) composeEntry(ctx context.Context, st *state.State, parts []*readableContent, main int) (*chunk.LocalFiles, error) {
 	tree := &clienttransfer.Tree{}
 	for _, part := range parts {
-		read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
-			return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
-				return s.relayContent(ctx, st, part, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, sendFunc{send: send})
-			}), nil
-		}
-		if err := tree.Add(ctx, part.digest, clienttransfer.Source{Read: read, FailsFast: true}); err != nil {
+		if err := tree.Add(ctx, part.digest, clienttransfer.Source{Read: s.contentReader(st, part), FailsFast: true}); err != nil {
 			return nil, err
 		}
 	}
@@ -102,6 +97,15 @@ func (s *clusterService) composeEntry(ctx context.Context, st *state.State, part
 		return nil, err
 	}
 	return entry.Compose(ctx)
+}
+
+// contentReader returns the function with which this server reads content from the nodes.
+func (s *clusterService) contentReader(st *state.State, content *readableContent) clienttransfer.OpenStreamFunc {
+	return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
+		return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
+			return s.relayContent(ctx, st, content, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, sendFunc{send: send})
+		}), nil
+	}
 }
 
 // sendFunc is the sending side of a stream that has no gRPC call behind it. Only Send may be called.

@@ -13,6 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/stored"
 	"llmos/server/auth"
+	"llmos/server/dirformat"
 )
 
 // SendContent relays a client's upload to a node. The call is not forwarded to the leader, because
@@ -103,6 +104,11 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	content, err := s.findReadableContent(ctx, st, req)
 	if err != nil {
 		return err
+	}
+	if req.Manifest { // every read starts with the manifest
+		if err := dirformat.CheckClient(ctx, content.digest, s.contentReader(st, content)); err != nil {
+			return err
+		}
 	}
 	return s.relayContent(ctx, st, content, req, caller)
 }

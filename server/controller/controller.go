@@ -73,6 +73,10 @@ type Config struct {
 	// AwaitsPoolHosts reports whether a pending job will start on the hosts that the pools add. If
 	// AwaitsPoolHosts is nil, no job does.
 	AwaitsPoolHosts func(jobID string) bool
+
+	// ContentFormat returns the format of content that holders store. It must not block, and a FormatLookupDone
+	// event must follow FormatPending. If ContentFormat is nil, all content has FormatEarlier.
+	ContentFormat func(digest []byte, holders []*pb.Node) ContentFormat
 }
 
 func (c Config) withDefaults() Config {
@@ -146,6 +150,7 @@ type Controller struct {
 	transfers         transferState
 	networks          *netgroup.Tracker
 	hookExclusions    hookExclusions
+	oldAgents         oldAgents
 	nodeLists         nodeListCache
 	gangs             gangCache
 	arrayInputs       map[string]arrayInputs // by the names of the inputs
@@ -217,6 +222,8 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 	case NetworkProbeDone:
 		c.recordHeartbeat(ev.NodeID, 0)
 		c.handleNetworkProbeResult(ev)
+	case FormatLookupDone:
+		c.planning.passNeeded = true
 	case ProposalDone:
 		c.handleProposalDone(ev)
 	}

@@ -57,6 +57,7 @@ func (c *Controller) constrainGrowth(s *scheduler.Snapshot) {
 		record := c.st.Job(run.JobID)
 		job := c.guard.ConstrainJob(c.st, *run.Job, record.Spec, access.JobLimit(record))
 		c.hookExclusions.constrain(c.st, record, &job, s.NowMS)
+		c.excludeOldAgents(record, &job)
 		run.Job = &schedulerinput.WithReachabilityConstraints([]scheduler.Job{job}, s.Nodes)[0]
 	}
 }

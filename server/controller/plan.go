@@ -371,6 +371,7 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
 	c.placeNearVolumes(e.job.Spec, e.job.User, &job)
 	c.placeSpareNearGang(e.job, &job)
+	c.excludeOldAgents(e.job, &job)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)
 	return job

@@ -28,6 +28,7 @@ type testController struct {
 	leaders  int
 	known    map[string]*pb.Node
 	joiners  map[string]*sessionmsg.DesiredJoiner
+	format   controller.ContentFormat // of all content
 }
 
 const startTimeMS = 1_700_000_000_000
@@ -39,6 +40,7 @@ func newTestController(t testing.TB) *testController {
 // newControllerAtVersion returns a controller whose cluster has the given state version.
 func newControllerAtVersion(t testing.TB, version uint32) *testController {
 	r := &testController{t: t, log: fsm.New(), known: map[string]*pb.Node{}, joiners: map[string]*sessionmsg.DesiredJoiner{}}
+	r.format = controller.FormatEarlier
 	r.applyEntry(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
 		Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "test", StateVersion: version, CreatedMs: startTimeMS}}}})
 	r.changeLeader()
@@ -50,7 +52,8 @@ func (r *testController) changeLeader() {
 	r.leaders++
 	r.inFlight = nil
 	r.loop = controller.New(controller.Config{LeaderID: fmt.Sprintf("s-%d", r.leaders),
-		AttemptKey: func(job string, epoch uint64) []byte { return fmt.Appendf(nil, "%s/%064d", job, epoch) }}, r.log.State(), r.now)
+		ContentFormat: func([]byte, []*pb.Node) controller.ContentFormat { return r.format },
+		AttemptKey:    func(job string, epoch uint64) []byte { return fmt.Appendf(nil, "%s/%064d", job, epoch) }}, r.log.State(), r.now)
 }
 
 func (r *testController) applyEntry(commands ...*pb.Command) []*pb.Result {

@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/api"
@@ -58,6 +60,9 @@ func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 
 // openContent opens the version that base names, with the caller's rights.
 func (ah *apiHandler) openContent(ctx context.Context, v *pb.ArtifactVersion, base *pb.ReadContentRequest) (*clienttransfer.Remote, error) {
+	md, _ := metadata.FromIncomingContext(ctx)
+	md.Delete(compat.ProtocolMetadataKey) // this server decodes the content, so the caller's release does not matter
+	ctx = metadata.NewIncomingContext(ctx, md)
 	read := func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
 			return ah.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
