@@ -45,6 +45,9 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	next.ArrayPart = nil
 	next.SitePart = nil
+	if !a.txn.Supports(stateversion.FilesSums) || len(next.FilesSha256) != manifestDigestBytes {
+		next.FilesSha256 = nil
+	}
 	if input.JobId != "" && a.hasKind(input.Artifact, stored.WrittenFiles) {
 		if a.isOutputPart(c.NodeId, next) {
 			a.publishOutputPart(next)
@@ -179,18 +182,28 @@ func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault
 
 // findDuplicateVersion returns the existing version that next duplicates, or nil if next is new. A
 // task output duplicates an earlier report from the same task. Any other upload duplicates the
-// newest version if the content is identical. A temporary upload can duplicate any version.
+// newest version if the content is identical, or if only the times differ and that version has a copy.
+// A temporary upload can duplicate any version with its digest, because the client uses that digest.
 func (a *applier) findDuplicateVersion(artifact *pb.Artifact, next *pb.ArtifactVersion) *pb.ArtifactVersion {
 	if next.JobId == "" && next.KeepMs > 0 {
 		return a.findTemporaryCopy(next)
 	}
 	if next.JobId == "" {
-		if newest := a.txn.ArtifactVersion(artifact.Name, artifact.Newest); newest != nil && newest.KeepMs == 0 && bytes.Equal(newest.ManifestSha256, next.ManifestSha256) {
-			return newest
+		newest := a.txn.ArtifactVersion(artifact.Name, artifact.Newest)
+		if newest == nil || newest.KeepMs != 0 || !haveSameFiles(newest, next) {
+			return nil
 		}
-		return nil
+		if len(newest.NodeIds) == 0 && !bytes.Equal(newest.ManifestSha256, next.ManifestSha256) {
+			return nil // the upload cannot restore the version
+		}
+		return newest
 	}
 	return a.versionFromTask(artifact.Name, next.JobId, next.Epoch, next.Rank)
+}
+
+// haveSameFiles reports whether two versions are known to differ at most in their modification times.
+func haveSameFiles(a, b *pb.ArtifactVersion) bool {
+	return bytes.Equal(a.ManifestSha256, b.ManifestSha256) || len(a.FilesSha256) > 0 && bytes.Equal(a.FilesSha256, b.FilesSha256)
 }
 
 // versionFromTask returns the version of an artifact that the given task produced, or nil.

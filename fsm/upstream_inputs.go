@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -287,8 +286,8 @@ func (a *applier) findUpstreamVersion(job *pb.Job, ref *pb.ArtifactRef, outputs 
 }
 
 // checkNoOutputIsOmitted returns an error unless the selected version replaces every version that the
-// dependencies have published. A version replaces an identical version, and the versions up to the one that
-// its job has read.
+// dependencies have published. A version replaces a version with the same files, and the versions up to the
+// one that its job has read.
 func (a *applier) checkNoOutputIsOmitted(selected *pb.ArtifactVersion, published []*pb.ArtifactVersion) *pb.Fault {
 	var newestRead uint64
 	for in := range state.JobInputs(a.txn.Job(selected.JobId).GetSpec()) {
@@ -298,7 +297,7 @@ func (a *applier) checkNoOutputIsOmitted(selected *pb.ArtifactVersion, published
 	}
 	for _, v := range published {
 		hasParts := arrayoutput.HasSeveralParts(v) || arrayoutput.HasSeveralParts(selected)
-		isSame := v.Version == selected.Version || !hasParts && bytes.Equal(v.ManifestSha256, selected.ManifestSha256)
+		isSame := v.Version == selected.Version || !hasParts && haveSameFiles(v, selected)
 		if isSame || v.Version <= newestRead {
 			continue
 		}

@@ -192,7 +192,11 @@ func (r *contentReporter) MarkAcked(recorded []*pb.CheckpointReport, unknown ...
 func (r *contentReporter) ReportOutput(ref checkpoint.Ref, tag string, inputs []*pb.BuildInput) (waitForAck func(ctx context.Context) bool) {
 	ack := r.acks.expectAck(ref.Key)
 	r.log.Info("task output stored", "output", ref.Key, "bytes", ref.Size)
-	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Tag: tag, BuildInputs: inputs})
+	report := &pb.CheckpointReport{Checkpoint: refToProto(ref), Tag: tag, BuildInputs: inputs}
+	if m, err := r.Store.Manifest(ref.Digest); err == nil { // otherwise the servers compare only the digest
+		report.FilesSha256 = manifestToStat(m).FilesSha256
+	}
+	r.send(report)
 	return ack.wait
 }
 

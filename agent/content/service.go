@@ -98,7 +98,8 @@ func (s *Service) scheduleUnpin(d checkpoint.Digest) {
 
 func manifestToStat(m *chunk.Manifest) *pb.ContentStat {
 	files, bytes := dirtree.Measure(m)
-	return &pb.ContentStat{Name: m.Name(), SizeBytes: bytes, Files: ClampFileCount(files)}
+	sum := dirtree.FilesSum(m)
+	return &pb.ContentStat{Name: m.Name(), SizeBytes: bytes, Files: ClampFileCount(files), FilesSha256: sum[:]}
 }
 
 // ReadContent streams content to a server, which forwards it to the user. For a request with

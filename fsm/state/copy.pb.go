@@ -100,6 +100,7 @@ func CopyArtifactVersion(m *pb.ArtifactVersion) *pb.ArtifactVersion {
 		ArrayPart:      m.ArrayPart,
 		SitePart:       m.SitePart,
 		Volume:         m.Volume,
+		FilesSha256:    m.FilesSha256,
 	}
 }
 

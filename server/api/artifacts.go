@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"slices"
@@ -335,12 +336,19 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	if before.Supports(stateversion.Purposes) {
 		publish.Purpose = purpose
 	}
+	if before.Supports(stateversion.FilesSums) {
+		publish.Version.FilesSha256 = stat.FilesSha256
+	}
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
 	if err != nil {
 		return nil, err
 	}
 	if req.KeepMs == 0 { // a snapshot is published again with every job
-		s.verifyOtherCopies(ctx, before, req.Name, req.ManifestSha256, node.Id)
+		digest, verifiedNode := req.ManifestSha256, node.Id
+		if known := before.ArtifactVersion(req.Name, res.Version); known != nil && !bytes.Equal(known.ManifestSha256, digest) {
+			digest, verifiedNode = known.ManifestSha256, "" // the upload differs in its times
+		}
+		s.verifyOtherCopies(ctx, before, req.Name, digest, verifiedNode)
 	}
 	return &pb.PublishArtifactResponse{Index: res.Index, Version: res.Version}, nil
 }

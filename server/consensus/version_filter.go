@@ -48,5 +48,5 @@ func isAgentReport(c *pb.Command) bool {
 		*pb.Command_HoldArtifact, *pb.Command_ReportVolume:
 		return true
 	}
-	return false
+	return c.GetPublishArtifact().GetVersion().GetJobId() != "" // a task's output
 }

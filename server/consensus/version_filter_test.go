@@ -44,3 +44,11 @@ func TestOldStateVersionRejectsNewArrayJobFields(t *testing.T) {
 		}
 	}
 }
+
+func TestOutputOfNewerAgentLosesItsNewerFields(t *testing.T) {
+	publish := &pb.PublishArtifact{Version: &pb.ArtifactVersion{JobId: "a-1", FilesSha256: []byte("sum")}}
+	got, err := filterByVersion([]*pb.Command{{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}}}, stateversion.FilesSums-1)
+	if err != nil || got[0].GetPublishArtifact().GetVersion().GetFilesSha256() != nil {
+		t.Errorf("filterByVersion() = %v, %v; want the command without files_sha256", got, err)
+	}
+}

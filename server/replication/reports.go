@@ -36,6 +36,7 @@ func ReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 			Epoch:          k.Epoch,
 			Rank:           k.Rank,
 			BuildInputs:    r.BuildInputs,
+			FilesSha256:    r.FilesSha256,
 		}
 		publish := &pb.PublishArtifact{NodeId: node, Tag: r.Tag, Version: output}
 		return &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}}

@@ -701,7 +701,9 @@ type ArtifactVersion struct {
 	// Set if the version belongs to the rounds of a job that trains across sites.
 	SitePart *SitePart `protobuf:"bytes,3550,opt,name=site_part,json=sitePart,proto3" json:"site_part,omitempty"`
 	// Set if the version belongs to a volume.
-	Volume        *VolumeState `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume *VolumeState `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
+	// A hash that is equal for all content that differs only in modification times. Empty if it is unknown.
+	FilesSha256   []byte `protobuf:"bytes,3600,opt,name=files_sha256,json=filesSha256,proto3" json:"files_sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -907,6 +909,13 @@ func (x *ArtifactVersion) GetSitePart() *SitePart {
 func (x *ArtifactVersion) GetVolume() *VolumeState {
 	if x != nil {
 		return x.Volume
+	}
+	return nil
+}
+
+func (x *ArtifactVersion) GetFilesSha256() []byte {
+	if x != nil {
+		return x.FilesSha256
 	}
 	return nil
 }
@@ -3417,7 +3426,8 @@ type ContentStat struct {
 	SizeBytes int64                  `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	Files     int32                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"`
 	// True if the node confirms that StatContentRequest.uploader_id uploaded or imported the content.
-	UploaderVerified bool `protobuf:"varint,940,opt,name=uploader_verified,json=uploaderVerified,proto3" json:"uploader_verified,omitempty"`
+	UploaderVerified bool   `protobuf:"varint,940,opt,name=uploader_verified,json=uploaderVerified,proto3" json:"uploader_verified,omitempty"`
+	FilesSha256      []byte `protobuf:"bytes,3600,opt,name=files_sha256,json=filesSha256,proto3" json:"files_sha256,omitempty"` // See ArtifactVersion.files_sha256.
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -3478,6 +3488,13 @@ func (x *ContentStat) GetUploaderVerified() bool {
 		return x.UploaderVerified
 	}
 	return false
+}
+
+func (x *ContentStat) GetFilesSha256() []byte {
+	if x != nil {
+		return x.FilesSha256
+	}
+	return nil
 }
 
 type StatContentRequest struct {
@@ -4373,7 +4390,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\x02 \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\x8c\a\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xb6\a\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -4405,7 +4422,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"R\tarrayPart\x126\n" +
 	"\tsite_part\x18\xde\x1b \x01(\v2\x12.llmos.v1.SitePartB\x04\xc0\xf3\x18\n" +
 	"R\bsitePart\x124\n" +
-	"\x06volume\x18\xe4\x19 \x01(\v2\x15.llmos.v1.VolumeStateB\x04\xc0\xf3\x18\vR\x06volume\"c\n" +
+	"\x06volume\x18\xe4\x19 \x01(\v2\x15.llmos.v1.VolumeStateB\x04\xc0\xf3\x18\vR\x06volume\x12(\n" +
+	"\ffiles_sha256\x18\x90\x1c \x01(\fB\x04\xc0\xf3\x18\vR\vfilesSha256\"c\n" +
 	"\tArrayPart\x12\x14\n" +
 	"\x05array\x18\x01 \x01(\tR\x05array\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
@@ -4596,13 +4614,14 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\fContentChunk\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x14\n" +
 	"\x05codec\x18\x02 \x01(\x05R\x05codec\x12\x1b\n" +
-	"\x04data\x18\x03 \x01(\fB\a\x80\x99\x19\x80\x80\x80\bR\x04data\"\x84\x01\n" +
+	"\x04data\x18\x03 \x01(\fB\a\x80\x99\x19\x80\x80\x80\bR\x04data\"\xa8\x01\n" +
 	"\vContentStat\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x14\n" +
 	"\x05files\x18\x03 \x01(\x05R\x05files\x12,\n" +
-	"\x11uploader_verified\x18\xac\a \x01(\bR\x10uploaderVerified\"\x86\x01\n" +
+	"\x11uploader_verified\x18\xac\a \x01(\bR\x10uploaderVerified\x12\"\n" +
+	"\ffiles_sha256\x18\x90\x1c \x01(\fR\vfilesSha256\"\x86\x01\n" +
 	"\x12StatContentRequest\x12.\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fB\x05\x80\x99\x19\x80 R\x0emanifestSha256\x12\x17\n" +
 	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12'\n" +

@@ -629,7 +629,9 @@ type CheckpointReport struct {
 	// For the output of an environment build: the build_inputs of the new artifact version.
 	BuildInputs []*BuildInput `protobuf:"bytes,1200,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
 	// If set, the report concerns a volume, and checkpoint describes the stored files, if any.
-	Volume        *VolumeReport `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume *VolumeReport `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
+	// For a task's output: the files_sha256 of the new artifact version.
+	FilesSha256   []byte `protobuf:"bytes,3600,opt,name=files_sha256,json=filesSha256,proto3" json:"files_sha256,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -709,6 +711,13 @@ func (x *CheckpointReport) GetBuildInputs() []*BuildInput {
 func (x *CheckpointReport) GetVolume() *VolumeReport {
 	if x != nil {
 		return x.Volume
+	}
+	return nil
+}
+
+func (x *CheckpointReport) GetFilesSha256() []byte {
+	if x != nil {
+		return x.FilesSha256
 	}
 	return nil
 }
@@ -5421,7 +5430,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x126\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportB\x06\x88\x99\x19\x80\xb5\x18R\areports\x12D\n" +
-	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportB\x06\x88\x99\x19\x80\xb5\x18R\vcheckpoints\"\xa8\x02\n" +
+	"\vcheckpoints\x18\x03 \x03(\v2\x1a.llmos.v1.CheckpointReportB\x06\x88\x99\x19\x80\xb5\x18R\vcheckpoints\"\xd3\x02\n" +
 	"\x10CheckpointReport\x124\n" +
 	"\n" +
 	"checkpoint\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\n" +
@@ -5431,7 +5440,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x03tag\x18\x04 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x03tag\x12\x1c\n" +
 	"\tin_memory\x18\xaa\x06 \x01(\bR\binMemory\x12@\n" +
 	"\fbuild_inputs\x18\xb0\t \x03(\v2\x14.llmos.v1.BuildInputB\x06\x88\x99\x19\x80\xb5\x18R\vbuildInputs\x12/\n" +
-	"\x06volume\x18\xe4\x19 \x01(\v2\x16.llmos.v1.VolumeReportR\x06volume\"$\n" +
+	"\x06volume\x18\xe4\x19 \x01(\v2\x16.llmos.v1.VolumeReportR\x06volume\x12)\n" +
+	"\ffiles_sha256\x18\x90\x1c \x01(\fB\x05\x80\x99\x19\x80 R\vfilesSha256\"$\n" +
 	"\tHeartbeat\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"\xa5\x01\n" +
 	"\tTelemetry\x126\n" +

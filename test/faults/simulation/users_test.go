@@ -16,6 +16,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/fsm/stateversion"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
@@ -282,8 +283,22 @@ func (u *users) pushModel() {
 		return
 	}
 	u.pushes++
-	version := &pb.ArtifactVersion{Artifact: "base", ManifestSha256: n.store.addUnreported(content{producer: fmt.Sprint("push-", u.pushes)}), ContentName: "base", SizeBytes: 1, Files: 1}
-	u.c.Commit(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: n.id, User: "ada", Queue: "team", AsQueue: "team", Version: version}}})
+	version := &pb.ArtifactVersion{Artifact: "base", ContentName: "base", SizeBytes: 1, Files: 1}
+	version.ManifestSha256 = n.store.addUnreported(content{producer: fmt.Sprint("push-", u.pushes)})
+	before := u.c.State()
+	if before.Supports(stateversion.FilesSums) { // every third push changes only times
+		version.FilesSha256 = content{producer: fmt.Sprint("files-", u.pushes-u.pushes/3)}.digest()
+	}
+	publish := &pb.PublishArtifact{NodeId: n.id, User: "ada", Queue: "team", AsQueue: "team", Version: version}
+	result := u.c.Commit(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: publish}})
+	if result == nil || result.Fault != nil {
+		return
+	}
+	newest := before.ArtifactVersion("base", before.Artifact("base").GetNewest())
+	isDuplicate := len(newest.GetNodeIds()) > 0 && len(newest.FilesSha256) > 0 && slices.Equal(newest.FilesSha256, version.FilesSha256)
+	if isDuplicate != (result.Version == newest.GetVersion()) {
+		u.c.Failf("push %d returned version %d; the newest version was {%v}", u.pushes, result.Version, newest)
+	}
 }
 
 // hasSaved reports whether j has a checkpoint or a closed round from which it can continue.
