@@ -305,10 +305,10 @@ func newTaskDisk(h *dataDir, manager *content.Manager) logstore.Disk {
 		Stat: func() resourcepolicy.DiskStats { return device.StatDisk(h.Path()) },
 		CacheBytes: func() int64 {
 			u := manager.Store.Usage()
-			return u.Bytes - u.Pinned + manager.IdleEnvironmentBytes()
+			return u.Bytes - u.Pinned + manager.IdleCopyBytes()
 		},
 		EvictCaches: func() {
-			manager.EvictIdleEnvironments()
+			manager.EvictIdleCopies()
 			manager.Store.EvictAllIdle()
 		},
 	}

@@ -50,14 +50,6 @@ func findArrayOutput(a *pb.Assignment, in *pb.AssignedInput) *pb.ArrayOutput {
 	return a.ArrayOutputs[at]
 }
 
-// inputBytes returns the size of an input, with all its shards.
-func inputBytes(a *pb.Assignment, in *pb.AssignedInput) (n int64) {
-	for _, part := range findArrayOutput(a, in).GetParts() {
-		n += part.SizeBytes
-	}
-	return max(n, in.GetContent().GetCheckpoint().GetSizeBytes())
-}
-
 // stageArrayInput stages an input with a layout.
 func (mgr *Manager) stageArrayInput(ctx context.Context, a *pb.Assignment, in *pb.AssignedInput, s inputStaging) error {
 	output := findArrayOutput(a, in)

@@ -3,6 +3,7 @@ package content
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -22,7 +23,7 @@ import (
 
 // sharesEnvironment reports whether a task gets the input as an overlay on the node's shared copy.
 func (mgr *Manager) sharesEnvironment(in *pb.AssignedInput) bool {
-	return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT && in.GetParts() <= 1 && mgr.site.CanMountWorkdir && mgr.environments.canOverlay()
+	return in.GetUse() == pb.InputUse_INPUT_USE_ENVIRONMENT && in.GetParts() <= 1 && mgr.site.CanMountWorkdir && mgr.copies.canOverlay()
 }
 
 // installEnvironment connects the environment in to a task. The task's other inputs are in inputsDir.
@@ -63,29 +64,16 @@ func (mgr *Manager) installEnvironment(ctx context.Context, a *pb.Assignment, in
 // prepareOverlay creates the layers of a task's overlay in dir, and unpacks the environment if the node
 // has no copy for that owner.
 func (mgr *Manager) prepareOverlay(ctx context.Context, in *pb.AssignedInput, dir string, owner envbuild.Owner) (m exec.EnvironmentMount, err error) {
-	m = exec.EnvironmentMount{Dir: filepath.Join(dir, "upper"), Work: filepath.Join(dir, "work")}
 	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
 	if err != nil {
 		return m, err
 	}
-	if err := os.RemoveAll(dir); err != nil {
+	if m.Dir, m.Work, err = createLayers(dir, owner.UID, owner.GID); err != nil {
 		return m, err
 	}
-	// The task may change the upper layer only through the overlay, so dir stays private.
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		return m, err
-	}
-	if err := os.Mkdir(m.Work, 0o700); err != nil {
-		return m, err
-	}
-	if err := os.Mkdir(m.Dir, 0o755); err != nil {
-		return m, err
-	}
-	if err := os.Lchown(m.Dir, owner.UID, owner.GID); err != nil {
-		return m, err
-	}
-	m.Base, err = mgr.environments.acquire(ctx, fmt.Sprintf("%x-%d.%d", d[:], owner.UID, owner.GID), dir, func(root string) (copyRecord, error) {
-		record, parent := copyRecord{Digest: d, Bytes: in.GetContent().GetCheckpoint().GetSizeBytes()}, filepath.Dir(root)
+	unpack := func(root string) (copyRecord, error) {
+		record := copyRecord{Sources: []*copySource{{Digest: d}}, Bytes: in.GetContent().GetCheckpoint().GetSizeBytes()}
+		parent := filepath.Dir(root)
 		if err := mgr.stageInputWithRetry(ctx, in, inputStaging{dir: parent, uid: owner.UID, gid: owner.GID}); err != nil {
 			return record, err
 		}
@@ -93,8 +81,18 @@ func (mgr *Manager) prepareOverlay(ctx context.Context, in *pb.AssignedInput, di
 			return record, err
 		}
 		return record, envbuild.Relocate(root, taskconventions.EnvironmentRoot, owner)
-	})
+	}
+	m.Base, err = mgr.copies.acquire(ctx, fmt.Sprintf("%x-%d.%d", d[:], owner.UID, owner.GID), dir, unpack)
 	return m, err
+}
+
+// createLayers creates the directories of a task's overlay in the new directory dir. The task may change the upper layer only
+// through the overlay, so dir stays private.
+func createLayers(dir string, uid, gid int) (upper, work string, err error) {
+	upper = filepath.Join(dir, "upper")
+	work = filepath.Join(dir, "work")
+	err = errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700), os.Mkdir(work, 0o700), os.Mkdir(upper, 0o755), os.Lchown(upper, uid, gid))
+	return upper, work, err
 }
 
 // prepareBuild makes the output directory of a build job available at the environments' fixed path.

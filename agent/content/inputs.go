@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/content/taskdir"
@@ -33,7 +36,7 @@ const (
 )
 
 // StageInputs stages a task's inputs and returns their directory, or "" if the task has no inputs.
-// The files are read-only hard links into the store where possible.
+// The inputs that the task mounts from the node's copies are in spec.Inputs.
 func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exec.Spec) (dir string, err error) {
 	if len(a.GetInputs()) == 0 {
 		return "", nil
@@ -49,59 +52,60 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return "", fmt.Errorf("cannot create the inputs directory: %w", err)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	slots, errs := make(chan struct{}, maxConcurrentInputs), make([]error, len(a.Inputs))
-	warnings := make([]string, len(a.Inputs))
-	var all sync.WaitGroup
-	for i, in := range a.Inputs {
+	layers := filepath.Join(filepath.Dir(dir), inputLayersDirName)
+	canMount := slices.ContainsFunc(a.Inputs, isDataInput) &&
+		(spec.UsesContainerRuntime() || mgr.site.CanMountWorkdir && mgr.copies.canOverlay())
+	if canMount {
+		spec.Inputs.Copies = map[string]string{}
+		if spec.Inputs.Upper, spec.Inputs.Work, err = createLayers(layers, uid, gid); err != nil {
+			return "", fmt.Errorf("cannot create the inputs directory: %w", err)
+		}
+	}
+	var specMu sync.Mutex
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentInputs)
+	for _, in := range a.Inputs {
 		if mgr.sharesEnvironment(in) || taskdir.IsWrittenFilesInput(in) {
 			continue
 		}
-		staging := inputStaging{dir: dir, uid: uid, gid: gid, recycled: mgr.claimRecycledCode(a, in, uid, gid)}
-		if err := mgr.chooseInputAccess(a, i, &staging, spec); err != nil {
-			errs[i] = fmt.Errorf("cannot stage input %s: %w", in.GetName(), err)
-			cancel()
-			break
-		}
-		all.Go(func() {
-			slots <- struct{}{}
-			defer func() { <-slots }()
+		s := inputStaging{dir: dir, uid: uid, gid: gid, recycled: mgr.claimRecycledCode(a, in, uid, gid)}
+		group.Go(func() error {
 			switch {
-			case isArrayInput(in):
-				errs[i] = mgr.stageArrayInput(ctx, a, in, staging)
-			case isWheelsInput(in):
-				warnings[i], errs[i] = mgr.stageWheels(ctx, in, staging)
-			default:
-				errs[i] = mgr.stageInputWithRetry(ctx, in, staging)
+			case isWheelsInput(in): // the wheels are only a cache
+				err := mgr.stageInputWithRetry(ctx, in, s)
+				if err == nil || ctx.Err() != nil {
+					return err
+				}
+				spec.InputWarnings = []string{fmt.Sprintf("the build continues without the wheels of earlier builds: %v", err)}
+				return os.MkdirAll(filepath.Join(dir, in.GetPath()), 0o755)
+			case !isDataInput(in):
+			case canMount:
+				root, err := mgr.acquireInputCopy(ctx, a, in, s, layers)
+				if err != nil {
+					return err
+				}
+				specMu.Lock()
+				defer specMu.Unlock()
+				return addInputCopy(spec, dir, in.GetPath(), root)
+			case os.Geteuid() != 0:
+				s.scope = ownerScope(a)
+			case uid <= 0: // file modes do not stop root, so other jobs must not see the task's changes
+				s.scope = taskdir.RestoreScope(a)
 			}
-			if errs[i] != nil {
-				cancel()
-			}
+			return mgr.stageInput(ctx, a, in, s)
 		})
 	}
-	all.Wait()
-	spec.InputWarnings = slices.DeleteFunc(warnings, func(text string) bool { return text == "" })
-	// The first failure cancels the other inputs, so prefer an error that is not a cancellation.
-	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
-	if i := slices.IndexFunc(errs, func(err error) bool { return !errors.Is(err, context.Canceled) }); i >= 0 {
-		return "", errs[i]
+	return dir, group.Wait()
+}
+
+func (mgr *Manager) stageInput(ctx context.Context, a *pb.Assignment, in *pb.AssignedInput, s inputStaging) error {
+	if isArrayInput(in) {
+		return mgr.stageArrayInput(ctx, a, in, s)
 	}
-	return dir, errors.Join(errs...)
+	return mgr.stageInputWithRetry(ctx, in, s)
 }
 
 func isWheelsInput(in *pb.AssignedInput) bool { return in.GetPath() == taskconventions.WheelsDir }
-
-// stageWheels stages the stored wheels of an environment build. The wheels are only a cache, so the build
-// gets an empty directory and a warning if they are unavailable.
-func (mgr *Manager) stageWheels(ctx context.Context, in *pb.AssignedInput, s inputStaging) (warning string, err error) {
-	err = mgr.stageInputWithRetry(ctx, in, s)
-	if err == nil || ctx.Err() != nil {
-		return "", err
-	}
-	warning = fmt.Sprintf("the build continues without the wheels of earlier builds: %v", err)
-	return warning, os.MkdirAll(filepath.Join(s.dir, in.GetPath()), 0o755)
-}
 
 // stageInputWithRetry stages one input, fetching it first if the local copy is missing or corrupt.
 func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, s inputStaging) error {
@@ -122,7 +126,7 @@ func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read f
 		if err = read(d); err == nil {
 			return nil
 		}
-		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.EvictIdleEnvironments() {
+		if errors.Is(err, checkpoint.ErrNoSpace) && mgr.EvictIdleCopies() {
 			continue
 		}
 		if final, isFinal := errors.AsType[finalError](err); isFinal {
@@ -146,7 +150,7 @@ func (mgr *Manager) retryInput(ctx context.Context, in *pb.AssignedInput, read f
 
 func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, s inputStaging) error {
 	o := dirtree.StageOptions{UID: s.uid, GID: s.gid, Access: chunk.ReadOnly, RequestedAt: time.Now(), Series: s.series, Tree: s.part}
-	o.OmitOuterLinks = !isDataInput(in) || isWheelsInput(in)
+	o.OmitOuterLinks = !isDataInput(in)
 	err := mgr.selectShard(ctx, in, d, &o)
 	if err != nil {
 		return err
@@ -164,9 +168,11 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	}
 	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
 		o.Access = chunk.ReadWrite
-	} else if s.isProtected {
+	} else if s.copy != nil && os.Geteuid() == 0 {
 		o.Access = chunk.Protected
 	}
+	var links sync.Map
+	o.OnLink = func(file int, stored fs.FileInfo) { links.Store(file, stored) }
 	if s.scope != "" {
 		if m, err := mgr.Store.Manifest(d); err == nil { // otherwise StageAt returns the error
 			o.Share = ShareReadOnlyFiles(m, s.scope, s.uid, s.gid)
@@ -182,6 +188,9 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())
 		return errors.Join(err, errTryAnotherReplica)
+	}
+	if err == nil && s.copy != nil {
+		s.copy.addSource(d, &links)
 	}
 	return err
 }

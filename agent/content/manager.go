@@ -75,8 +75,8 @@ type Manager struct {
 	now          func() time.Time
 	viewFiles    func(chunk.Root) chunk.Root // see ManagerOptions.ViewFiles
 
-	sources      *chunkSources
-	environments *environmentCopies
+	sources *chunkSources
+	copies  *extractedCopies
 
 	roundReaders   digestUsers   // the reads and fetches of round parts
 	wakeRoundParts chan struct{} // signaled when there may be round parts to fetch
@@ -123,7 +123,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		fetchContent = fetcher.fetch
 	}
 	v := &Manager{contentReporter: reporter, dir: o.Dir, tiers: tiers, quarantine: quarantine, site: o.Site, swarm: exchange, Fetcher: fetcher, fetchContent: fetchContent, now: time.Now,
-		environments: newEnvironmentCopies(filepath.Join(filepath.Dir(o.Site.TasksDir), "environments")),
+		copies:       newExtractedCopies(filepath.Join(filepath.Dir(o.Site.TasksDir), "environments")),
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1), newHoldings: make(chan struct{}, 1)}
 	if o.Now != nil {
@@ -213,7 +213,7 @@ func (mgr *Manager) runTrimLoop(ctx context.Context) {
 		case <-tick.C:
 			mgr.expireQuarantine()
 			mgr.TrimSources(time.Now())
-			mgr.environments.evict(mgr.environments.idleBudget(), mgr.Store.Has)
+			mgr.copies.evict(mgr.copies.idleBudget(), mgr.hasContent)
 			mgr.Store.EvictIfDiskLow()
 		}
 	}

@@ -34,7 +34,7 @@ func (mgr *Manager) claimRecycledCode(a *pb.Assignment, in *pb.AssignedInput, ui
 	}
 	artifact, _, _ := strings.Cut(in.GetName(), "@")
 	scope := fmt.Sprintf("%q %q %d.%d", ownerScope(a), artifact, uid, gid)
-	recycled, err := mgr.environments.claimRecycledDir(scope, codecopy.RecycledCodeLink(taskDir))
+	recycled, err := mgr.copies.claimRecycledDir(scope, codecopy.RecycledCodeLink(taskDir))
 	if err != nil {
 		mgr.log.Debug("failed to claim recycled code for a task", "task", a.GetTask().GetId(), "error", err)
 		return ""
@@ -44,7 +44,7 @@ func (mgr *Manager) claimRecycledCode(a *pb.Assignment, in *pb.AssignedInput, ui
 
 // claimRecycledDir returns an unused directory of recycled code in a scope, or else a new one. It
 // creates link, and the directory belongs to the caller until link is deleted.
-func (c *environmentCopies) claimRecycledDir(scope, link string) (string, error) {
+func (c *extractedCopies) claimRecycledDir(scope, link string) (string, error) {
 	prefix := fmt.Sprintf("%s%x-", c.ownRecycledPrefix, sha256.Sum256([]byte(scope)))
 	recycled := filepath.Join(c.dir, prefix+rand.Text())
 	c.mu.Lock()
@@ -76,5 +76,5 @@ func takeRecycledCode(recycled, dest string, tree *dirtree.Tree, o *dirtree.Extr
 	o.Update = true
 	o.Delete = true
 	o.IsCurrent = func(e *dirtree.Entry, _ *dirtree.Reader) bool { return isCurrent(e) }
-	return writeCopyRecord(recycled, copyRecord{Digest: m.Digest(), Bytes: m.TotalSize()})
+	return writeCopyRecord(recycled, copyRecord{Sources: []*copySource{{Digest: m.Digest()}}, Bytes: m.TotalSize()})
 }

@@ -9,8 +9,8 @@ import (
 )
 
 func TestRecycledCodeGoesToOneTaskOfItsScopeAndProcess(t *testing.T) {
-	copies := newEnvironmentCopies(t.TempDir())
-	claim := func(c *environmentCopies, scope string) (recycled, link string) {
+	copies := newExtractedCopies(t.TempDir())
+	claim := func(c *extractedCopies, scope string) (recycled, link string) {
 		t.Helper()
 		link = filepath.Join(t.TempDir(), "link")
 		recycled, err := c.claimRecycledDir(scope, link)
@@ -36,7 +36,7 @@ func TestRecycledCodeGoesToOneTaskOfItsScopeAndProcess(t *testing.T) {
 	if got, _ := claim(copies, "bob"); got == recycled {
 		t.Error("claimRecycledDir() returned the directory of another scope")
 	}
-	restarted := newEnvironmentCopies(copies.dir)
+	restarted := newExtractedCopies(copies.dir)
 	if got, _ := claim(restarted, "alice"); got == recycled {
 		t.Error("claimRecycledDir() returned a directory from before a restart")
 	}

@@ -2,6 +2,7 @@ package content
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -46,7 +47,7 @@ func (mgr *Manager) StageStartWeights(ctx context.Context, a *pb.Assignment, inp
 		staged := filepath.Join(inputsDir, filepath.FromSlash(in.Path))
 		err = os.Symlink(staged, dir.Version(serial))
 		if err == nil {
-			err = checkModel(staged, remember)
+			err = checkModel(filepath.Join(cmp.Or(spec.Inputs.Copies[in.Path], inputsDir), in.Path), remember)
 		}
 	} else {
 		err = mgr.stageWeights(ctx, a, held, false, remember)

@@ -21,7 +21,7 @@ import (
 // shimForTask returns a shim that can run the task in dir, and records in spec what the shim has
 // inherited.
 func (d *Driver) shimForTask(dir string, spec *Spec) (*shimConn, error) {
-	runsInDaemon := spec.Image != "" && spec.ApptainerPath == ""
+	runsInDaemon := spec.UsesContainerRuntime()
 	spec.InPIDNamespace = d.usesPIDNamespaces && spec.isSandboxed() && !runsInDaemon
 	switch {
 	case !spec.HasLocalPeers:

@@ -218,6 +218,13 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 	if spec.InputsDir != "" {
 		mounts = append(mounts, docker.BindMount(spec.InputsDir, "/inputs", true))
 	}
+	for _, parent := range mounts {
+		if parent.Source == spec.InputsDir && spec.UsesContainerRuntime() {
+			for _, m := range spec.Inputs.below(parent.Target) {
+				mounts = append(mounts, docker.BindMount(m.Source, m.Target, m.ReadOnly))
+			}
+		}
+	}
 	if program := processsetup.Getenv(spec.Env, programEnvVar); program != "" {
 		if _, err := os.Stat(program); err == nil { // an upgrade may have moved the binary
 			mounts = append(mounts, docker.BindMount(program, program, true))

@@ -347,7 +347,7 @@ func (d *Driver) cleanUpDeadShim(dir string, killedShim int) error {
 	if found, err := readJSON(dir, identityFile, &id); err != nil || !found {
 		id = nil
 	}
-	if spec.Image != "" && spec.ApptainerPath == "" {
+	if spec.UsesContainerRuntime() {
 		d.removeOrphanContainer(dir, spec)
 		if err := unpinMounts(dir); err != nil {
 			d.cfg.Log.Warn("failed to remove the mounts of a task whose shim has died", "task", spec.TaskID, "error", err)

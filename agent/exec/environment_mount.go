@@ -1,7 +1,9 @@
 package exec
 
 import (
+	"maps"
 	"path/filepath"
+	"slices"
 
 	"llmos/agent/exec/sandbox"
 	"llmos/proto/taskconventions"
@@ -19,7 +21,11 @@ type EnvironmentMount struct {
 func EnvironmentLayersDir(dir string) string { return filepath.Join(dir, "env") }
 
 func (m EnvironmentMount) overlay() sandbox.Overlay {
-	return sandbox.Overlay{Lower: m.Base, Upper: m.Dir, Work: m.Work, Target: taskconventions.EnvironmentRoot}
+	o := sandbox.Overlay{Upper: m.Dir, Work: m.Work, Target: taskconventions.EnvironmentRoot}
+	if m.Base != "" {
+		o.Lower = []string{m.Base}
+	}
+	return o
 }
 
 // CanMount reports whether this host supports the mount. The directories are unusable afterwards.
@@ -27,17 +33,30 @@ func (m EnvironmentMount) CanMount() bool {
 	return sandbox.View{Overlays: []sandbox.Overlay{m.overlay()}}.CanEnter()
 }
 
-// ProtectedDir is a directory that a task changes only through an overlay.
-type ProtectedDir struct {
-	Dir   string `json:"dir"`
-	Upper string `json:"upper"` // receives the task's changes
-	Work  string `json:"work"`  // an empty directory for the kernel
+// InputMounts describes the inputs that a task gets from the node's copies. Docker and Podman mount each input read-only.
+// Other tasks get an overlay on Spec.InputsDir.
+type InputMounts struct {
+	Copies map[string]string `json:"copies"` // by the path of an input; a copy has the input at that path
+	Upper  string            `json:"upper"`  // receives the task's changes
+	Work   string            `json:"work"`   // an empty directory for the kernel
 }
+
+// below returns the mounts that complete the directory of inputs at dir.
+func (m InputMounts) below(dir string) (mounts []Mount) {
+	for name, root := range m.Copies {
+		mounts = append(mounts, Mount{Source: filepath.Join(root, name), Target: filepath.Join(dir, name), ReadOnly: true})
+	}
+	return mounts
+}
+
+// UsesContainerRuntime reports whether Docker or Podman runs the task.
+func (spec Spec) UsesContainerRuntime() bool { return spec.Image != "" && spec.ApptainerPath == "" }
 
 // overlays returns the overlays of a task's view.
 func (spec Spec) overlays() (all []sandbox.Overlay) {
-	for _, p := range spec.ProtectedDirs {
-		all = append(all, sandbox.Overlay{Lower: p.Dir, Upper: p.Upper, Work: p.Work, Target: p.Dir})
+	if m := spec.Inputs; len(m.Copies) > 0 {
+		lower := append(slices.Sorted(maps.Values(m.Copies)), spec.InputsDir)
+		all = append(all, sandbox.Overlay{Lower: lower, Upper: m.Upper, Work: m.Work, Target: spec.InputsDir})
 	}
 	if spec.Environment.Dir != "" {
 		all = append(all, spec.Environment.overlay())

@@ -2,6 +2,7 @@ package exec
 
 import (
 	"io/fs"
+	"maps"
 	"slices"
 
 	"llmos/proto/taskconventions"
@@ -30,6 +31,12 @@ func ReadFileView(dir string) (FileView, error) {
 	} else {
 		view.Mounts = processView(dir, spec)
 	}
+	for _, m := range view.Mounts {
+		if m.Target != "" && (m.Source == dir || m.Source == spec.InputsDir) {
+			view.Mounts = append(view.Mounts, spec.Inputs.below(replaceDir(spec.InputsDir, m.Source, m.Target))...)
+		}
+	}
+	view.Own = slices.AppendSeq(view.Own, maps.Values(spec.Inputs.Copies))
 	for _, v := range spec.Volumes {
 		view.Own = append(view.Own, v.Dir())
 		view.Mounts = append(view.Mounts, Mount{Source: v.Dir(), Target: v.Path()})

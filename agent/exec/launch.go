@@ -73,7 +73,7 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 		return launchConfig{}, startErr
 	}
 	access := taskFileAccess(dir, spec)
-	l, startErr := newLaunchConfig(dir, spec, access, spec.Environment.Dir != "" || spec.mountsVolumes())
+	l, startErr := newLaunchConfig(dir, spec, access, len(spec.overlays()) > 0 || spec.mountsVolumes())
 	l.access = access
 	return l, startErr
 }

@@ -29,7 +29,7 @@ func (s *shim) confineListeners() {
 	port := s.spec.Guard.ServicePort
 	var searches map[uint32]int // by the inode of a current listener
 	for interval := listenerPollInterval; !s.status.isClosed(); time.Sleep(interval) {
-		if s.spec.Image != "" && s.spec.ApptainerPath == "" && s.container.Load() == nil {
+		if s.spec.UsesContainerRuntime() && s.container.Load() == nil {
 			continue
 		}
 		listeners, err := procfs.Listeners(port)

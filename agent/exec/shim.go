@@ -254,7 +254,7 @@ func (s *shim) executeTask() Exit {
 		defer stopGuard()
 	}
 	s.setVolumeAllowances()
-	if s.spec.Image != "" && s.spec.ApptainerPath == "" {
+	if s.spec.UsesContainerRuntime() {
 		return s.executeContainer()
 	}
 	if o, startErr := s.startProcess(); startErr != nil {

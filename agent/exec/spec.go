@@ -168,8 +168,7 @@ type Spec struct {
 	HasStableNCCLConf bool `json:"stable_nccl_conf,omitempty"` // NCCLConf is also mounted at StableNCCLConf
 
 	Environment EnvironmentMount `json:"environment,omitzero"`
-	// Directories with links to stored files. An overlay on each directory receives the task's changes.
-	ProtectedDirs []ProtectedDir `json:"protected_dirs,omitempty"`
+	Inputs      InputMounts      `json:"input_mounts,omitzero"`
 
 	Volumes []Volume `json:"volumes,omitempty"`
 

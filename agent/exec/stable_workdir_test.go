@@ -184,15 +184,21 @@ func TestContainerHasReadOnlyStableInputs(t *testing.T) {
 		d := newContainerDriver(t, e)
 		dir := newTaskDir(t, d)
 		inputs := filepath.Join(dir, "inputs")
-		if err := errors.Join(os.Mkdir(inputs, 0o755), os.WriteFile(inputs+"/file", []byte("stored\n"), 0o644)); err != nil {
+		root := t.TempDir()
+		err := errors.Join(os.MkdirAll(inputs+"/a/b", 0o755), os.MkdirAll(root+"/a/b", 0o755))
+		for _, name := range []string{inputs + "/file", root + "/a/b/file"} {
+			err = errors.Join(err, os.WriteFile(name, []byte("stored\n"), 0o644))
+		}
+		if err != nil {
 			t.Fatal(err)
 		}
-		const script = "cd " + StableInputsDir + "; (echo changed >file) 2>/dev/null; cat file"
+		const script = "cd " + StableInputsDir + "; for f in file a/b/file /inputs/a/b/file; do (echo changed >$f) 2>/dev/null; cat $f; done"
 		waitForTaskExit(t, startContainerTask(t, d, e, dir, script, func(s *Spec) {
 			s.InputsDir = inputs
 			s.HasStableInputs = true
+			s.Inputs.Copies = map[string]string{"a/b": root}
 		}))
-		if got, want := readTaskLog(t, dir), "stored\n"; got != want {
+		if got, want := readTaskLog(t, dir), "stored\nstored\nstored\n"; got != want {
 			t.Errorf("the task printed %q, want %q", got, want)
 		}
 	})

@@ -128,6 +128,7 @@ func (spec Spec) forStepContainer(dir string, c StepContainer) Spec {
 	spec.Command = append([]string{program}, c.Args...)
 	spec.Env = []string{programEnvVar + "=" + program, "HOME=" + HomeDir(dir)}
 	spec.Workdir = "/"
+	spec.Inputs = InputMounts{Copies: spec.Inputs.Copies} // an upper layer belongs to one mount
 	return spec
 }
 

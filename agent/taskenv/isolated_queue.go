@@ -24,7 +24,7 @@ const sharedMemLink = "shm"
 func (s Site) checkCanIsolate(a *pb.Assignment, spec *exec.Spec) error {
 	switch queue := a.GetIsolatedQueue(); {
 	case queue == "":
-	case spec.Image != "" && spec.ApptainerPath == "":
+	case spec.UsesContainerRuntime():
 		return fmt.Errorf("queue %s is isolated, and llmos cannot isolate Docker or Podman containers; run the image with Apptainer, or use another queue", queue)
 	case s.Attempts == nil || s.Node == nil || !s.Node().GetIsolatesQueues():
 		return fmt.Errorf("queue %s is isolated, which requires an agent that runs as root on Linux 5.8 or later with cgroup v2; on the node, run: llmos agent --check", queue)

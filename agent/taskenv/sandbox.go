@@ -13,7 +13,7 @@ import (
 // task shares with the attempt's other tasks on the node. Docker and Podman isolate their containers
 // themselves.
 func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec) error {
-	if err := s.checkCanIsolate(a, spec); err != nil || spec.Image != "" && spec.ApptainerPath == "" {
+	if err := s.checkCanIsolate(a, spec); err != nil || spec.UsesContainerRuntime() {
 		return err
 	}
 	spec.OtherHiddenDirs = slices.Clip(s.TmpfsDirs)

@@ -63,7 +63,7 @@ func (s Site) configureStableWorkdir(a *pb.Assignment, spec *exec.Spec) {
 		return
 	}
 	spec.HasStableWorkdir = true
-	if usesRuntime := spec.Image != "" && spec.ApptainerPath == ""; !usesRuntime && processsetup.Getenv(spec.Env, "PWD") == "" {
+	if !spec.UsesContainerRuntime() && processsetup.Getenv(spec.Env, "PWD") == "" {
 		spec.Env = append(spec.Env, "PWD="+stable)
 	}
 	// A file can be renamed from TMPDIR into the working directory only within one mount.

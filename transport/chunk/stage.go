@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -38,6 +39,8 @@ type StageOptions struct {
 	Series string
 	// Share, if set, describes the shared copy of a file that must be copied. Place sets the hash.
 	Share func(file int) SharedCopy
+	// OnLink, if set, is called for each path that becomes a hard link to a file of the store. Calls are concurrent.
+	OnLink func(file int, stored fs.FileInfo)
 }
 
 // Stage opens content and calls stage, which creates a task's files. The content may be incomplete if it has the
@@ -147,7 +150,19 @@ func (o *Stager) tryHardLink(i int, dst string, modified time.Time) bool {
 		return false
 	}
 	defer dir.Close()
-	return linkToPath(dir, dataFileName(i), dst) == nil
+	isLinked := linkToPath(dir, dataFileName(i), dst) == nil
+	if isLinked && o.OnLink != nil {
+		o.OnLink(i, info)
+	}
+	return isLinked
+}
+
+// Verify checks a file as Place does before it creates a link, and describes the store's file.
+func (o *Stager) Verify(ctx context.Context, file int) (fs.FileInfo, error) {
+	if err := o.content.verifyFile(ctx, file, o.trustSince); err != nil {
+		return nil, err
+	}
+	return o.content.root.Stat(dataFileName(file))
 }
 
 // copyFile copies the file of entry i to out, using a reflink where the file system supports

@@ -210,7 +210,7 @@ func (res *Results) waitForSpace(
 		if !errors.Is(err, checkpoint.ErrNoSpace) || res.manager.Now().After(deadline) {
 			return m, err
 		}
-		if res.manager.EvictIdleEnvironments() {
+		if res.manager.EvictIdleCopies() {
 			continue
 		}
 		warn(fmt.Sprintf("output %s is waiting for free disk space on node %s", out.GetPath(), res.manager.Site().NodeName))

@@ -53,6 +53,56 @@ func TestTasksOfTheAgentsUserShareAnInputAndCannotChangeIt(t *testing.T) {
 	}
 }
 
+func TestNodeExtractsSmallFilesOnce(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the agent cannot mount")
+	}
+	c := startWithInput(t)
+	dir := t.TempDir()
+	for i := range 300 {
+		c.Must(os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), []byte("original\n"), 0o644))
+	}
+	c.Must(os.WriteFile(filepath.Join(dir, "tool"), []byte("#!/bin/sh\neval \"$1\"\n"), 0o755))
+	c.MustRun("data", "push", "--copies", "1", dir, "small")
+	const script = `ln -s $LLMOS_INPUTS/a/small/2 out; cd $LLMOS_INPUTS/a; echo "found $(find small -type f | wc -l) $(cat small/0)"
+		echo changed >small/0; rm small/1; touch small/new small/newer`
+	const job = `{name: %s, inputs: [%s{artifact: small, path: a/small}], outputs: [{artifact: %[1]s, path: out}], resources: {cpu: 100m},
+  command: [/run/llmos/task/inputs/a/small/tool, %[3]q]}`
+	for name, otherInputs := range map[string]string{"alone": "", "both": "corpus, "} {
+		runJobFile(t, c, fmt.Sprintf(job, name, otherInputs, script))
+		c.WaitForLog(name, "found 301 original")
+		pulled := t.TempDir()
+		c.MustRun("data", "pull", name, pulled)
+		if got, err := os.ReadFile(filepath.Join(pulled, "out")); string(got) != "original\n" {
+			t.Errorf("the output that links to an input has %q (error: %v), want the input's data", got, err)
+		}
+	}
+	if copies, _ := filepath.Glob(c.Agents[0].DataDir + "/environments/*/root/a/small"); len(copies) != 1 {
+		t.Errorf("the node has the copies %q, want one", copies)
+	}
+}
+
+func TestLaterTaskGetsNoDamagedFileOfAnExtractedInput(t *testing.T) {
+	c := startWithInput(t)
+	_, err := c.AddAgent(t.Context(), 2)
+	c.Must(err)
+	c.Must(c.WaitReady(t.Context()))
+	const job = `{name: %s, where: "node = %s", inputs: [corpus], resources: {cpu: 100m},
+  command: [sh, -c, "! grep -l x $LLMOS_INPUTS/corpus/*"]}`
+	runJobFile(t, c, fmt.Sprintf(job, "first", c.Agents[0].Name))
+	runJobFile(t, c, fmt.Sprintf(job, "replica", c.Agents[1].Name))
+	files, _ := filepath.Glob(filepath.Join(c.Agents[0].DataDir, "checkpoints", "objects", "*", "[0-9]*"))
+	for _, name := range files {
+		if info, err := os.Stat(name); err == nil && info.Size() == inputFileBytes {
+			c.Must(os.Chmod(name, 0o644))
+			c.Must(os.WriteFile(name, bytes.Repeat([]byte("x"), inputFileBytes), 0))
+			c.Must(os.Chmod(name, info.Mode()))
+			c.Must(os.Chtimes(name, info.ModTime(), info.ModTime()))
+		}
+	}
+	runJobFile(t, c, fmt.Sprintf(job, "second", c.Agents[0].Name))
+}
+
 func TestNodeStoresOnlyItsShardsOfAnInput(t *testing.T) {
 	c := startWithInput(t)
 	added, err := c.AddAgent(t.Context(), 2)

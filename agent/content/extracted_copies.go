@@ -18,14 +18,16 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
+	"llmos/proto/util/removeall"
+	"llmos/transport/chunk"
 )
 
-// This file keeps one unpacked copy of each environment on a node. The copies are the lower layers of the
-// tasks' overlays, so no task can change them.
+// This file keeps one extracted copy of each environment and input on a node. Tasks get a copy only through a mount that
+// protects it. See "Inputs" in DESIGN.md.
 
 // Entries of a copy's directory.
 const (
-	copyRootName   = "root"      // the environment; exists once it is complete
+	copyRootName   = "root"      // the files; exists once they are complete
 	copyRecordName = "copy.json" // the copyRecord
 	copyUsersName  = "users"     // a link to the layers directory of each task that uses the copy
 )
@@ -36,13 +38,20 @@ const idleCopiesDivisor = 10
 
 // copyRecord describes a copy.
 type copyRecord struct {
-	Digest checkpoint.Digest `json:"digest"`
-	Bytes  int64             `json:"bytes"`
-	BootID string            `json:"boot_id"` // a copy is not synced, so it is valid only until the host restarts
+	Sources     []*copySource `json:"sources"`
+	Bytes       int64         `json:"bytes"` // without the links to the store's files
+	LinkedBytes int64         `json:"linked_bytes"`
+	BootID      string        `json:"boot_id"` // a copy is not synced, so it is valid only until the host restarts
 }
 
-// environmentCopies is safe for concurrent use.
-type environmentCopies struct {
+// copySource is content from which a copy has files.
+type copySource struct {
+	Digest checkpoint.Digest `json:"digest"`
+	Inodes map[int]uint64    `json:"inodes"` // of the files of the manifest that the copy links
+}
+
+// extractedCopies is safe for concurrent use.
+type extractedCopies struct {
 	dir          string
 	canOverlay   func() bool // reports whether tasks can mount the copies
 	mu           sync.Mutex
@@ -53,15 +62,15 @@ type environmentCopies struct {
 	ownRecycledPrefix string
 }
 
-func newEnvironmentCopies(dir string) *environmentCopies {
-	c := &environmentCopies{dir: dir, beingCreated: map[string]chan struct{}{}}
+func newExtractedCopies(dir string) *extractedCopies {
+	c := &extractedCopies{dir: dir, beingCreated: map[string]chan struct{}{}}
 	c.ownRecycledPrefix = recycledPrefix + rand.Text() + "-"
 	c.canOverlay = sync.OnceValue(c.probeOverlay)
 	return c
 }
 
 // probeOverlay reports whether the file system supports overlays. NFS and another overlay do not.
-func (c *environmentCopies) probeOverlay() bool {
+func (c *extractedCopies) probeOverlay() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	dir := filepath.Join(c.dir, "probe")
@@ -80,7 +89,7 @@ func (c *environmentCopies) probeOverlay() bool {
 
 // acquire returns the root of the copy with the given name. The copy stays until the directory user is
 // deleted. If the copy does not exist, acquire calls create with the path at which to create the root.
-func (c *environmentCopies) acquire(ctx context.Context, name, user string, create func(root string) (copyRecord, error)) (root string, err error) {
+func (c *extractedCopies) acquire(ctx context.Context, name, user string, create func(root string) (copyRecord, error)) (root string, err error) {
 	dir := filepath.Join(c.dir, name+"-"+procfs.BootID())
 	root = filepath.Join(dir, copyRootName)
 	for {
@@ -113,20 +122,23 @@ func (c *environmentCopies) acquire(ctx context.Context, name, user string, crea
 
 // addCopyUser also updates the modification time of the users directory, which is the time of the last use.
 func addCopyUser(dir, user string) error {
-	users := filepath.Join(dir, copyUsersName)
-	if err := os.MkdirAll(users, 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, copyUsersName), 0o700); err != nil {
 		return err
 	}
-	if err := os.Symlink(user, filepath.Join(users, filepath.Base(filepath.Dir(user)))); !errors.Is(err, fs.ErrExist) {
+	if err := os.Symlink(user, copyUserLink(dir, user)); !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	return nil
 }
 
+func copyUserLink(dir, user string) string {
+	return filepath.Join(dir, copyUsersName, filepath.Base(filepath.Dir(user)))
+}
+
 func createCopy(dir string, create func(root string) (copyRecord, error)) error {
 	partial := filepath.Join(dir, "partial")
-	defer os.RemoveAll(partial)
-	if err := os.RemoveAll(partial); err != nil {
+	defer removeall.Writable(partial)
+	if err := removeall.Writable(partial); err != nil {
 		return err
 	}
 	if err := os.Mkdir(partial, 0o700); err != nil {
@@ -142,6 +154,13 @@ func createCopy(dir string, create func(root string) (copyRecord, error)) error 
 	return os.Rename(filepath.Join(partial, copyRootName), filepath.Join(dir, copyRootName))
 }
 
+// readCopyRecord returns a record without a boot ID if dir has no valid record.
+func readCopyRecord(dir string) (record copyRecord) {
+	data, _ := os.ReadFile(filepath.Join(dir, copyRecordName))
+	_ = json.Unmarshal(data, &record)
+	return record
+}
+
 func writeCopyRecord(dir string, record copyRecord) error {
 	record.BootID = procfs.BootID()
 	data, err := json.Marshal(record)
@@ -153,7 +172,7 @@ func writeCopyRecord(dir string, record copyRecord) error {
 
 // isUsable reports whether the copy in dir is complete, and is not the recycled code of an earlier
 // process.
-func (c *environmentCopies) isUsable(dir string) bool {
+func (c *extractedCopies) isUsable(dir string) bool {
 	name := filepath.Base(dir)
 	if strings.HasPrefix(name, recycledPrefix) && !strings.HasPrefix(name, c.ownRecycledPrefix) {
 		return false
@@ -163,7 +182,7 @@ func (c *environmentCopies) isUsable(dir string) bool {
 }
 
 // idleBudget returns how many bytes the unused copies may occupy now.
-func (c *environmentCopies) idleBudget() int64 {
+func (c *extractedCopies) idleBudget() int64 {
 	var st unix.Statfs_t
 	if unix.Statfs(c.dir, &st) != nil || st.Bavail < st.Blocks/idleCopiesDivisor {
 		return 0
@@ -172,8 +191,8 @@ func (c *environmentCopies) idleBudget() int64 {
 }
 
 // evict deletes unused copies, least recently used first, until the rest fits into budget. It also
-// deletes those that fail keep. It reports whether it has deleted anything.
-func (c *environmentCopies) evict(budget int64, keep func(checkpoint.Digest) bool) bool {
+// deletes those with a source that fails keep. It reports whether it has deleted anything.
+func (c *extractedCopies) evict(budget int64, keep func(checkpoint.Digest) bool) bool {
 	type idleCopy struct {
 		dir  string
 		used time.Time
@@ -190,16 +209,18 @@ func (c *environmentCopies) evict(budget int64, keep func(checkpoint.Digest) boo
 		if info, err := os.Stat(filepath.Join(found.dir, copyUsersName)); err == nil {
 			found.used = info.ModTime()
 		}
-		data, _ := os.ReadFile(filepath.Join(found.dir, copyRecordName))
-		_ = json.Unmarshal(data, &found.copyRecord) // a copy without a valid record has no boot ID
+		found.copyRecord = readCopyRecord(found.dir)
 		idle = append(idle, found)
 	}
 	slices.SortFunc(idle, func(a, b idleCopy) int { return b.used.Compare(a.used) })
 	var trash []string
+	isGone := func(s *copySource) bool { return !keep(s.Digest) }
 	c.idleBytes = 0
 	for _, found := range idle {
 		isValid := found.BootID == procfs.BootID() && c.isUsable(found.dir)
-		if isValid && c.idleBytes+found.Bytes <= budget && keep(found.Digest) {
+		size := found.Bytes + found.LinkedBytes // the store cannot free the space of a linked file
+		if isValid && size <= budget && !slices.ContainsFunc(found.Sources, isGone) {
+			budget -= size
 			c.idleBytes += found.Bytes
 			continue
 		}
@@ -211,7 +232,7 @@ func (c *environmentCopies) evict(budget int64, keep func(checkpoint.Digest) boo
 	}
 	c.mu.Unlock()
 	for _, dir := range trash {
-		_ = os.RemoveAll(dir)
+		_ = removeall.Writable(dir)
 	}
 	return len(trash) > 0
 }
@@ -230,14 +251,17 @@ func hasCopyUsers(dir string) (used bool) {
 	return used || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
-// IdleEnvironmentBytes returns the size of the unpacked environments and code that no task uses. The
-// Manager deletes them when tasks need the space.
-func (mgr *Manager) IdleEnvironmentBytes() int64 {
-	mgr.environments.mu.Lock()
-	defer mgr.environments.mu.Unlock()
-	return mgr.environments.idleBytes
+// IdleCopyBytes returns the size of the extracted copies that no task uses. The Manager deletes them when tasks need the space.
+func (mgr *Manager) IdleCopyBytes() int64 {
+	mgr.copies.mu.Lock()
+	defer mgr.copies.mu.Unlock()
+	return mgr.copies.idleBytes
 }
 
-// EvictIdleEnvironments deletes the copies of environments that no task uses, to free disk space.
-// It reports whether it deleted a copy.
-func (mgr *Manager) EvictIdleEnvironments() bool { return mgr.environments.evict(0, mgr.Store.Has) }
+// EvictIdleCopies deletes the extracted copies that no task uses, to free disk space. It reports whether it deleted a copy.
+func (mgr *Manager) EvictIdleCopies() bool { return mgr.copies.evict(0, mgr.hasContent) }
+
+// hasContent reports whether the store has content, or a shard of it.
+func (mgr *Manager) hasContent(d checkpoint.Digest) bool {
+	return mgr.Store.HasFiles(d, chunk.FileSet{})
+}

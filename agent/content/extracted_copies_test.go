@@ -22,7 +22,7 @@ func newTaskLayersDir(t *testing.T) string {
 }
 
 func TestConcurrentTasksUnpackAnEnvironmentOnce(t *testing.T) {
-	copies := newEnvironmentCopies(t.TempDir())
+	copies := newExtractedCopies(t.TempDir())
 	var attempts, failures atomic.Int32
 	var tasks sync.WaitGroup
 	for range 8 {
@@ -47,11 +47,11 @@ func TestConcurrentTasksUnpackAnEnvironmentOnce(t *testing.T) {
 
 func TestOnlyUnusedEnvironmentsAreEvicted(t *testing.T) {
 	dir, user := t.TempDir(), newTaskLayersDir(t)
-	root, err := newEnvironmentCopies(dir).acquire(t.Context(), "a", user, func(root string) (copyRecord, error) { return copyRecord{Bytes: 10}, os.Mkdir(root, 0o700) })
+	root, err := newExtractedCopies(dir).acquire(t.Context(), "a", user, func(root string) (copyRecord, error) { return copyRecord{Bytes: 10}, os.Mkdir(root, 0o700) })
 	if err != nil {
 		t.Fatal(err)
 	}
-	restarted := newEnvironmentCopies(dir)
+	restarted := newExtractedCopies(dir)
 	check := func(what string, budget int64, isStored, want bool) {
 		t.Helper()
 		restarted.evict(budget, func(checkpoint.Digest) bool { return isStored })
