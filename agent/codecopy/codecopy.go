@@ -79,8 +79,9 @@ func KeepWrittenFiles(taskDir string) error {
 	kept := true
 	if err = errors.Join(gob.NewDecoder(f).Decode(&c.index), procfs.CheckNoMountsUnder(taskDir)); err == nil {
 		if c.root, err = openFinishedHome(taskDir); err == nil {
-			_ = recycle(taskDir, c.root, &c.index) // without recycled code, the next task copies its code
+			c.recycler = newRecycler(taskDir, &c.index)
 			kept, err = c.cleanDir(".", maxDepth)
+			c.recycler.finish(taskDir)
 			c.root.Close()
 		}
 	}
@@ -140,9 +141,10 @@ func DropSaves(taskDir string, saves []string) error {
 const maxDepth = 64
 
 type cleaner struct {
-	index   index
-	root    *os.Root
-	keepAll bool // the directory contains a result that could not be stored, in an unknown place
+	index    index
+	root     *os.Root
+	recycler *recycler
+	keepAll  bool // the directory contains a result that could not be stored, in an unknown place
 }
 
 // cleanDir deletes the entries of dir that are not results, and reports whether a file is left. Links and
@@ -152,15 +154,15 @@ func (c *cleaner) cleanDir(dir string, depth int) (kept bool, err error) {
 	if err != nil {
 		return true, err
 	}
+	defer d.Close()
 	names, err := d.Readdirnames(-1)
-	d.Close()
 	defer func() {
 		if _, isInstalled := c.index.Files[dir]; isInstalled || len(names) > 0 {
 			_ = c.root.Remove(dir) // fails unless the directory has become empty
 		}
 	}()
 	for _, name := range names {
-		entryKept, entryErr := c.cleanEntry(path.Join(dir, name), depth)
+		entryKept, entryErr := c.cleanEntry(d, path.Join(dir, name), depth)
 		if kept = kept || entryKept; err == nil {
 			err = entryErr
 		}
@@ -168,7 +170,7 @@ func (c *cleaner) cleanDir(dir string, depth int) (kept bool, err error) {
 	return kept, err
 }
 
-func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
+func (c *cleaner) cleanEntry(dir *os.File, name string, depth int) (kept bool, err error) {
 	info, err := c.root.Lstat(name)
 	if err != nil {
 		return true, err
@@ -181,6 +183,10 @@ func (c *cleaner) cleanEntry(name string, depth int) (kept bool, err error) {
 	case info.IsDir():
 		return c.cleanDir(name, depth-1)
 	case c.index.isUnchanged(name, stateOf(info), identityOf(info)):
+		if info.Mode().IsRegular() && c.recycler.take(dir, name) {
+			return false, nil
+		}
+		return false, c.root.RemoveAll(name) // a failed move can have deleted the file
 	case info.Mode().IsRegular(), c.keepAll:
 		return true, nil
 	case info.Mode()&fs.ModeSymlink != 0:

@@ -95,89 +95,52 @@ func awaitLaterChangeTime(recycled string, newest int64) bool {
 	return false
 }
 
-// recycler moves files from a working directory into a directory of recycled code.
+// recycler moves files from a working directory into a directory of recycled code. It recycles no directory, because a leftover
+// process could have the directory open.
 type recycler struct {
-	index  *index
-	staged stagedFiles
-	home   *os.Root
-	dest   string
+	index           *index
+	staged, offered stagedFiles
+	dir             string
+	err             error // makes the directory unusable
 }
 
-// recycle moves the unchanged files of a finished task's code into the task's directory of recycled
-// code. After an error, that directory stays incomplete and is never used.
-func recycle(taskDir string, home *os.Root, x *index) error {
-	recycled, err := os.Readlink(RecycledCodeLink(taskDir))
-	if err != nil {
-		return err
+// newRecycler returns a recycler for the finished task in taskDir. It takes no files if the task's code is not recycled.
+func newRecycler(taskDir string, x *index) *recycler {
+	r := &recycler{index: x, offered: stagedFiles{}}
+	if r.dir, r.err = os.Readlink(RecycledCodeLink(taskDir)); r.err == nil {
+		r.err = readGob(filepath.Join(r.dir, recycledStagedName), &r.staged)
 	}
-	defer os.Remove(RecycledCodeLink(taskDir))
-	r := recycler{index: x, home: home, dest: filepath.Join(recycled, recycledPartialName)}
-	if err := readGob(filepath.Join(recycled, recycledStagedName), &r.staged); err != nil {
-		return err
-	}
-	if err := os.Mkdir(r.dest, 0o700); err != nil {
-		return err
-	}
-	byDir := map[string][]string{}
-	for name := range r.staged {
-		byDir[path.Dir(name)] = append(byDir[path.Dir(name)], name)
-	}
-	offered := stagedFiles{}
-	for dir, names := range byDir {
-		if err := r.moveSiblings(dir, names, offered); err != nil && !errors.Is(err, errNotRecyclable) {
-			return err
-		}
-	}
-	if len(offered) == 0 {
-		return errNotRecyclable
-	}
-	if err := writeGob(filepath.Join(recycled, recycledOfferedName), offered); err != nil {
-		return err
-	}
-	return os.Rename(r.dest, filepath.Join(recycled, recycledRootName))
+	return r
 }
 
-// moveSiblings moves the unchanged files of one directory, and adds them to offered. The directory itself is not recycled,
-// because a leftover process could have it open.
-func (r *recycler) moveSiblings(dir string, names []string, offered stagedFiles) error {
-	dest := filepath.Join(r.dest, dir)
-	// If the task has moved a directory and left a link, the files are results under their new paths.
-	for at := dir; at != "."; at = path.Dir(at) {
-		if info, err := r.home.Lstat(at); err != nil || !info.IsDir() {
-			return errNotRecyclable
-		}
+// take moves a regular file out of its open directory, if the file is as it was staged. It reports whether the file has moved.
+func (r *recycler) take(from *os.File, name string) bool {
+	if _, isStaged := r.staged[name]; !isStaged || r.err != nil {
+		return false
 	}
-	from, err := r.home.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
-	if err != nil {
-		return err
+	dest := filepath.Join(r.dir, recycledPartialName, name)
+	if r.err = os.MkdirAll(filepath.Dir(dest), 0o700); r.err != nil {
+		return false
 	}
-	defer from.Close()
-	if err := os.MkdirAll(dest, 0o700); err != nil {
-		return err
+	if r.moveFile(int(from.Fd()), name, dest) != nil {
+		r.err = os.RemoveAll(dest) // the file can have been in use during its move
+		return false
 	}
-	to, err := os.Open(dest)
-	if err != nil {
-		return err
-	}
-	defer to.Close()
-	for _, name := range names {
-		if r.moveFile(int(from.Fd()), int(to.Fd()), name) == nil {
-			offered[name] = r.staged[name]
-		} else if err := os.RemoveAll(filepath.Join(r.dest, name)); err != nil { // the file was in use during its move
-			return err
-		}
-	}
-	return nil
+	r.offered[name] = r.staged[name]
+	return true
 }
 
-// moveFile moves a file between two directories if the file is unchanged and no process has it open.
-func (r *recycler) moveFile(fromDir, toDir int, name string) error {
+// finish offers the files to the next task. After an error, the next task copies its code.
+func (r *recycler) finish(taskDir string) {
+	if r.err == nil && len(r.offered) > 0 && writeGob(filepath.Join(r.dir, recycledOfferedName), r.offered) == nil {
+		_ = os.Rename(filepath.Join(r.dir, recycledPartialName), filepath.Join(r.dir, recycledRootName))
+	}
+	_ = os.Remove(RecycledCodeLink(taskDir))
+}
+
+// moveFile moves a file to dest if the file is unchanged and no process has it open.
+func (r *recycler) moveFile(fromDir int, name, dest string) error {
 	base := path.Base(name)
-	var st unix.Stat_t
-	// The first check keeps the agent from opening a device or a pipe.
-	if unix.Fstatat(fromDir, base, &st, unix.AT_SYMLINK_NOFOLLOW) != nil || !r.isAsStaged(name, &st) {
-		return errNotRecyclable
-	}
 	fd, err := unix.Openat(fromDir, base, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -187,15 +150,16 @@ func (r *recycler) moveFile(fromDir, toDir int, name string) error {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
 		return err
 	}
-	if unix.Fstat(fd, &st) != nil || st.Ctim.Nano() != r.index.ChangedNS[name] {
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) != nil || st.Ctim.Nano() != r.index.ChangedNS[name] || !r.isAsStaged(name, &st) {
 		return errNotRecyclable
 	}
-	if err := unix.Renameat(fromDir, base, toDir, base); err != nil {
+	if err := unix.Renameat(fromDir, base, unix.AT_FDCWD, dest); err != nil {
 		return err
 	}
 	// A leftover process could have replaced, linked or opened the file before the rename.
 	leasedInode := st.Ino
-	err = unix.Fstatat(toDir, base, &st, unix.AT_SYMLINK_NOFOLLOW)
+	err = unix.Lstat(dest, &st)
 	if err != nil || st.Ino != leasedInode || !r.isAsStaged(name, &st) {
 		return errNotRecyclable
 	}

@@ -18,6 +18,7 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
+	"llmos/proto/util/keylock"
 	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
 )
@@ -52,18 +53,18 @@ type copySource struct {
 
 // extractedCopies is safe for concurrent use.
 type extractedCopies struct {
-	dir          string
-	canOverlay   func() bool // reports whether tasks can mount the copies
-	mu           sync.Mutex
-	beingCreated map[string]chan struct{} // by name; closed when the attempt has ended
-	idleBytes    int64                    // as of the last call to evict
+	dir        string
+	canOverlay func() bool // reports whether tasks can mount the copies
+	mu         sync.Mutex
+	creating   keylock.Locks // by name
+	idleBytes  int64         // as of the last call to evict
 	// ownRecycledPrefix starts the names of this process's recycled code. A crash can damage the
 	// recycled code of other processes.
 	ownRecycledPrefix string
 }
 
 func newExtractedCopies(dir string) *extractedCopies {
-	c := &extractedCopies{dir: dir, beingCreated: map[string]chan struct{}{}}
+	c := &extractedCopies{dir: dir}
 	c.ownRecycledPrefix = recycledPrefix + rand.Text() + "-"
 	c.canOverlay = sync.OnceValue(c.probeOverlay)
 	return c
@@ -92,32 +93,18 @@ func (c *extractedCopies) probeOverlay() bool {
 func (c *extractedCopies) acquire(ctx context.Context, name, user string, create func(root string) (copyRecord, error)) (root string, err error) {
 	dir := filepath.Join(c.dir, name+"-"+procfs.BootID())
 	root = filepath.Join(dir, copyRootName)
-	for {
-		c.mu.Lock()
-		err = addCopyUser(dir, user)
-		_, missing := os.Lstat(root)
-		other, done := c.beingCreated[name], make(chan struct{})
-		if err == nil && missing != nil && other == nil {
-			c.beingCreated[name] = done
-		}
-		c.mu.Unlock()
-		switch {
-		case err != nil, missing == nil:
-			return root, err
-		case other == nil:
-			err = createCopy(dir, create)
-			c.mu.Lock()
-			delete(c.beingCreated, name)
-			c.mu.Unlock()
-			close(done)
-			return root, err
-		}
-		select {
-		case <-other:
-		case <-ctx.Done():
-			return "", ctx.Err()
-		}
+	unlock, err := c.creating.Lock(ctx, name)
+	if err != nil {
+		return "", err
 	}
+	defer unlock()
+	c.mu.Lock()
+	err = addCopyUser(dir, user)
+	c.mu.Unlock()
+	if _, missing := os.Lstat(root); err != nil || missing == nil {
+		return root, err
+	}
+	return root, createCopy(dir, create)
 }
 
 // addCopyUser also updates the modification time of the users directory, which is the time of the last use.

@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 )
 
@@ -38,52 +37,11 @@ func (c SharedCopy) fileName() string {
 
 func scopePrefix(scope string) string { return fmt.Sprintf("%x-", sha256.Sum256([]byte(scope))) }
 
-// copyLocks gives one caller at a time access to each shared copy.
-type copyLocks struct {
-	mu       sync.Mutex
-	released map[string]chan struct{} // by file name
-}
-
-// tryLock returns a function that releases the lock, or else a channel that is closed when the current
-// holder has released the lock.
-func (l *copyLocks) tryLock(name string) (unlock func(), busy <-chan struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if released := l.released[name]; released != nil {
-		return nil, released
-	}
-	if l.released == nil {
-		l.released = map[string]chan struct{}{}
-	}
-	released := make(chan struct{})
-	l.released[name] = released
-	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		delete(l.released, name)
-		close(released)
-	}, nil
-}
-
-func (l *copyLocks) lock(ctx context.Context, name string) (unlock func(), err error) {
-	for {
-		unlock, busy := l.tryLock(name)
-		if unlock != nil {
-			return unlock, nil
-		}
-		select {
-		case <-busy:
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-}
-
 // LinkSharedCopy creates dst as a hard link to the copy c. If the store has no unchanged copy, it calls
 // write to fill the new, empty file. dst must be in a directory that only the store's user can enter.
 func (s *Store) LinkSharedCopy(ctx context.Context, c SharedCopy, dst string, write func(*os.File) error) error {
 	name := c.fileName()
-	unlock, err := s.copyLocks.lock(ctx, name)
+	unlock, err := s.copyLocks.Lock(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -134,7 +92,7 @@ func (s *Store) RemoveUnusedCopies() {
 	dir := filepath.Join(s.dir, sharedCopiesDir)
 	entries, _ := os.ReadDir(dir) // the directory exists only after the first copy
 	for _, e := range entries {
-		unlock, _ := s.copyLocks.tryLock(e.Name())
+		unlock, _ := s.copyLocks.TryLock(e.Name())
 		if unlock == nil {
 			continue
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"llmos/proto/util/atomicfile"
+	"llmos/proto/util/keylock"
 )
 
 // Directory and file names in a store.
@@ -39,7 +40,7 @@ type Store struct {
 	InMemory        bool
 	dir             string
 	suspectsChanged chan struct{}
-	copyLocks       copyLocks
+	copyLocks       keylock.Locks
 
 	spaceMu       sync.Mutex // held while space is freed and allocated
 	mu            sync.Mutex // never held while file data is read or written
