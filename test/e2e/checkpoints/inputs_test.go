@@ -113,7 +113,7 @@ func TestNodeStoresOnlyItsShardsOfAnInput(t *testing.T) {
 	files, _ := filepath.Glob(filepath.Join(added.DataDir, "checkpoints", "*", "*", "[0-9]*"))
 	fetched := 0
 	for _, name := range files {
-		if data, _ := os.ReadFile(name); len(data) > 0 && data[0] != 0 {
+		if data, _ := os.ReadFile(name); len(data) == inputFileBytes && data[0] != 0 { // every shard also needs the index
 			fetched++
 		}
 	}
