@@ -46,7 +46,7 @@ func (l *laptop) runAndCompare(name, script string) string {
 		l.T.Fatalf("job %s has the files\n%s\nwant\n%s", name, got, want)
 	}
 	wait.For(l.T, "the retirement of the task", func() bool { return len(l.globOnAgent("tasks/*/code.index")) == 0 })
-	spares := l.globOnAgent("environments/code-*/root/code/src")
+	spares := l.globOnAgent("environments/code-*/root/src")
 	if len(spares) == 0 {
 		l.T.Fatalf("job %s left no spare", name)
 	}

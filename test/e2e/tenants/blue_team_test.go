@@ -27,7 +27,7 @@ const blueScript = `set -e
 mkdir "$LLMOS_CHECKPOINT_DIR/.new"; echo "$VALUE" > "$LLMOS_CHECKPOINT_DIR/.new/file"; mv "$LLMOS_CHECKPOINT_DIR/.new" "$LLMOS_CHECKPOINT_DIR/step-1"
 for dir in "$HOME" "$TMPDIR" "$XDG_CACHE_HOME" "$LLMOS_JOB_DIR"; do echo "$VALUE" > "$dir/file"; done
 echo "dir home $HOME"; echo "dir tmp $TMPDIR"; echo "dir cache $XDG_CACHE_HOME"; echo "dir job $LLMOS_JOB_DIR"
-echo "dir secrets $LLMOS_SECRETS"; echo "dir input $(realpath "$LLMOS_TASK_DIR")/inputs/corpus"
+echo "dir secrets $LLMOS_SECRETS"
 echo "dir checkpoint $LLMOS_CHECKPOINT_DIR/step-1"
 echo "@llmos step=1 $VALUE=1"; echo "$VALUE ready"; exec sleep 3600`
 
@@ -85,7 +85,11 @@ func (c *tenantCluster) createBlueObjects() *blueTeam {
 	c.Must(err)
 	blue := &blueTeam{dirs: map[string]string{}, keyForAll: keyForAll.Key,
 		identifiers: []string{"blue", "bea", "work", id, id + ".e1.r0", "export", "chat", "chat-1_0", "corpus", "weights", "token", "blue/token", key.Record.Id, logins.Current}}
-	for line := range strings.Lines(log) {
+	inputs, _ := filepath.Glob(c.Agents[0].DataDir + "/environments/input-*/root/corpus")
+	if len(inputs) == 0 {
+		c.T.Fatal("the node has no copy of blue's input")
+	}
+	for line := range strings.Lines("dir input " + inputs[0] + "\n" + log) {
 		if words := strings.Fields(line); len(words) == 3 && words[0] == "dir" && words[2] != "/tmp" { // a container's /tmp has no host path
 			blue.dirs[words[1]], err = filepath.EvalSymlinks(words[2])
 			c.Must(err)
