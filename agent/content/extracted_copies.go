@@ -90,7 +90,9 @@ func (c *extractedCopies) probeOverlay() bool {
 
 // acquire returns the root of the copy with the given name. The copy stays until the directory user is
 // deleted. If the copy does not exist, acquire calls create with the path at which to create the root.
-func (c *extractedCopies) acquire(ctx context.Context, name, user string, create func(root string) (copyRecord, error)) (root string, err error) {
+func (c *extractedCopies) acquire(
+	ctx context.Context, name, user string, create func(root string) (copyRecord, error),
+) (root string, err error) {
 	dir := filepath.Join(c.dir, name+"-"+procfs.BootID())
 	root = filepath.Join(dir, copyRootName)
 	unlock, err := c.creating.Lock(ctx, name)
@@ -124,7 +126,7 @@ func copyUserLink(dir, user string) string {
 
 func createCopy(dir string, create func(root string) (copyRecord, error)) error {
 	partial := filepath.Join(dir, "partial")
-	defer removeall.Writable(partial)
+	defer func() { _ = removeall.Writable(partial) }()
 	if err := removeall.Writable(partial); err != nil {
 		return err
 	}

@@ -47,7 +47,9 @@ func TestConcurrentTasksUnpackAnEnvironmentOnce(t *testing.T) {
 
 func TestOnlyUnusedEnvironmentsAreEvicted(t *testing.T) {
 	dir, user := t.TempDir(), newTaskLayersDir(t)
-	root, err := newExtractedCopies(dir).acquire(t.Context(), "a", user, func(root string) (copyRecord, error) { return copyRecord{Bytes: 10}, os.Mkdir(root, 0o700) })
+	root, err := newExtractedCopies(dir).acquire(t.Context(), "a", user, func(root string) (copyRecord, error) {
+		return copyRecord{Bytes: 10}, os.Mkdir(root, 0o700)
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

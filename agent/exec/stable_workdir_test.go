@@ -192,7 +192,8 @@ func TestContainerHasReadOnlyStableInputs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const script = "cd " + StableInputsDir + "; for f in file a/b/file /inputs/a/b/file; do (echo changed >$f) 2>/dev/null; cat $f; done"
+		const script = "cd " + StableInputsDir +
+			"; for f in file a/b/file /inputs/a/b/file; do (echo changed >$f) 2>/dev/null; cat $f; done"
 		waitForTaskExit(t, startContainerTask(t, d, e, dir, script, func(s *Spec) {
 			s.InputsDir = inputs
 			s.HasStableInputs = true
