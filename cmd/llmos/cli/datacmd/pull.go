@@ -32,13 +32,14 @@ type sourceKind struct {
 }
 
 var (
+	// A job's files lack its code, so --delete would empty a project.
 	jobSource        = &sourceKind{"job", []string{"rank", "attempt"}, (*pull).findJob, (*pull).pullJob, nil}
-	volumeSource     = &sourceKind{"volume", []string{"queue", "version"}, (*pull).findVolume, (*pull).pullVolume, nil}
+	volumeSource     = &sourceKind{"volume", []string{"delete", "queue", "version"}, (*pull).findVolume, (*pull).pullVolume, nil}
 	checkpointSource = &sourceKind{
-		"checkpoint", []string{"queue", "store", "tree"}, (*pull).findJob, (*pull).pullCheckpoint, (*pull).checkpointQuery,
+		"checkpoint", []string{"delete", "queue", "store", "tree"}, (*pull).findJob, (*pull).pullCheckpoint, (*pull).checkpointQuery,
 	}
 	artifactSource = &sourceKind{
-		"artifact", []string{"queue", "store", "by-index"}, (*pull).findArtifact, (*pull).pullArtifact, (*pull).artifactQuery,
+		"artifact", []string{"delete", "queue", "store", "by-index"}, (*pull).findArtifact, (*pull).pullArtifact, (*pull).artifactQuery,
 	}
 	sourceKinds = []*sourceKind{jobSource, artifactSource, checkpointSource, volumeSource}
 )
@@ -159,8 +160,8 @@ func (p *pull) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	p.conn.AddFlags(cmd)
 	p.output.AddFlag(cmd)
 	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
-	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete the local files that the download lacks")
 	f := pflag.NewFlagSet("", pflag.ContinueOnError)
+	f.BoolVar(&p.delete, "delete", false, "with --force, delete the local files that the artifact, checkpoint or volume lacks")
 	f.StringVar(&p.store, "store", "", storeFlagUsage)
 	f.StringVar(&p.queue, "queue", "",
 		"look up an artifact, a volume or the contents of a store in `QUEUE` (default for an artifact: $LLMOS_QUEUE)")
