@@ -246,7 +246,8 @@ func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 		want := map[string]string{"large": large, "same": "same", "sub/new": "new", "changed": "after", "kind/file": "was a file"}
 		maps.Copy(want, more)
 		writeTree(t, from, want)
-		writeTree(t, to, map[string]string{"large": large[:2<<20] + "x" + large[2<<20+1:], "same": "same", "changed": "before", "kind": "file", "own": "mine", "sub/own": "mine"})
+		writeTree(t, to, map[string]string{"large": large[:2<<20] + "x" + large[2<<20+1:], "same": "same", "changed": "before",
+			"kind": "file", "own": "mine", "sub/own": "mine"})
 		before, err := os.Stat(to)
 		if err != nil {
 			t.Fatal(err)
@@ -304,7 +305,8 @@ func TestPullReplacesDirectoryWithFileOnlyWithDeleteFlag(t *testing.T) {
 	writeTree(t, to, was)
 	requested, err := syncDirectory(t, from, to, false)
 	if err == nil || !strings.Contains(err.Error(), "b is a directory, but the artifact has a file with the same name") || requested > 0 {
-		t.Errorf("the pull without --delete requested %d chunks and returned %v, want 0 chunks and an error that b is a directory", requested, err)
+		t.Errorf("the pull without --delete requested %d chunks and returned %v, want 0 chunks and an error that b is a directory",
+			requested, err)
 	}
 	if got := readTree(t, to); got["a"] != "old" || got["b/own"] != "mine" || len(got) != len(was) {
 		t.Errorf("files after the rejected pull = %v, want %v", got, was)
@@ -454,7 +456,8 @@ func TestPullReplacesLinkInReadOnlyDirectory(t *testing.T) {
 	}
 	defer func() { mustSucceed(t, removeall.Writable(work+"/model")) }()
 	mustSucceed(t, publish(t, source+"/model", dirtree.FewFiles).pull(t.Context(), work+"/model", true))
-	if got, want := readTree(t, work), map[string]string{"outside/weights": "early", "model/sub/best/weights": "tuned"}; !maps.Equal(got, want) {
+	want := map[string]string{"outside/weights": "early", "model/sub/best/weights": "tuned"}
+	if got := readTree(t, work); !maps.Equal(got, want) {
 		t.Errorf("files after Pull() = %v, want %v", got, want)
 	}
 }

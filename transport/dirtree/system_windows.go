@@ -65,7 +65,8 @@ func isOnLocalNTFS(file windows.Handle) bool {
 		return false
 	}
 	var protocol [32]uint64 // only a remote file has a FILE_REMOTE_PROTOCOL_INFO
-	err = windows.GetFileInformationByHandleEx(file, windows.FileRemoteProtocolInfo, (*byte)(unsafe.Pointer(&protocol)), uint32(unsafe.Sizeof(protocol)))
+	err = windows.GetFileInformationByHandleEx(file, windows.FileRemoteProtocolInfo,
+		(*byte)(unsafe.Pointer(&protocol)), uint32(unsafe.Sizeof(protocol)))
 	return err != nil
 }
 

@@ -78,11 +78,13 @@ func checkOutputReachable(output arrayoutput.Output, unreachable []uint64) error
 	hint := fmt.Sprintf("wait until a node with a copy is reachable, or run: llmos run --again %s_INDEX", array)
 	for _, part := range output.Parts {
 		if v := part.Version; isUnreachable(v) && v.Store.GetStoredMs() > 0 {
-			hint += fmt.Sprintf("; to download index %d from the store, run: llmos data pull --store %s --as-queue %s %s@%d", part.Index, v.Store.Location, v.Store.Queue, v.Artifact, v.Version)
+			hint += fmt.Sprintf("; to download index %d from the store, run: llmos data pull --store %s --as-queue %s %s@%d",
+				part.Index, v.Store.Location, v.Store.Queue, v.Artifact, v.Version)
 			break
 		}
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node has the output of %s of job array %s", indices, array).Hint("%s", hint)
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node has the output of %s of job array %s", indices, array).
+		Hint("%s", hint)
 }
 
 // pullArrayOutput downloads an output. It downloads an incomplete output too, and then fails.
@@ -92,7 +94,8 @@ func (p *pull) pullArrayOutput(ctx context.Context, list *pb.ListArtifactsRespon
 	}
 	newest := output.Newest
 	if newest.ArrayPart == nil {
-		return clibase.InvalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).Hint("omit --by-index")
+		return clibase.InvalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).
+			Hint("omit --by-index")
 	}
 	output.Parts = slices.DeleteFunc(output.Parts, func(p arrayoutput.Part) bool { return arrayoutput.IsLost(p.Version) })
 	missing := output.Missing(nil)
@@ -108,8 +111,10 @@ func (p *pull) pullArrayOutput(ctx context.Context, list *pb.ListArtifactsRespon
 			Hint("to get a directory for each index, add --by-index")
 	}
 	if missing != "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s", missing, newest.ArrayPart.Array).
-			Hint("wait for the array, or rerun those indices with llmos run --again; to download one index, name its version, such as %s@%d", newest.Artifact, newest.Version)
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s",
+			missing, newest.ArrayPart.Array).
+			Hint("wait for the array, or rerun those indices with llmos run --again; to download one index, name its version, such as %s@%d",
+				newest.Artifact, newest.Version)
 	}
 	return nil
 }

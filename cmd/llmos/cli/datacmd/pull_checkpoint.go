@@ -56,7 +56,8 @@ func (p *pull) pullParts(ctx context.Context, parts []*pb.StoredPart, source fun
 		return p.pullTree(ctx, parts, source)
 	}
 	if p.tree {
-		return clibase.InvalidInputf("the checkpoint is a single file or directory, because its job set no checkpoint.path or ran on an earlier release").Hint("omit --tree")
+		return clibase.InvalidInputf("the checkpoint is a single file or directory, " +
+			"because its job set no checkpoint.path or ran on an earlier release").Hint("omit --tree")
 	}
 	for _, part := range parts {
 		subdir := ""
@@ -130,7 +131,8 @@ func FindCheckpointOnDisk(list *pb.ListCheckpointsResponse, step int64) (*pb.Che
 		if step != 0 {
 			what += fmt.Sprintf(" at step %d", step)
 		}
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has %s on the disks of reachable nodes", list.JobId, what).Hint("to list the checkpoints, run: llmos checkpoints %s", list.JobId)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has %s on the disks of reachable nodes", list.JobId, what).
+			Hint("to list the checkpoints, run: llmos checkpoints %s", list.JobId)
 	}
 	return list.Checkpoints[i], nil
 }

@@ -80,7 +80,8 @@ func (p *pull) pullRuns(ctx context.Context, array *pb.Job, dest string) error {
 	p.result.Path = dest
 	p.report(listPath)
 	if dir := workdirWithoutUpload(array.Spec); dir != "" {
-		p.a.Eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n", array.Id, clibase.SanitizeLine(dir), runsFileName)
+		p.a.Eprintf("note: the files of %s are in the shared directory %s, so llmos wrote only %s\n",
+			array.Id, clibase.SanitizeLine(dir), runsFileName)
 		return nil
 	}
 	failed := 0
@@ -96,7 +97,8 @@ func (p *pull) pullRuns(ctx context.Context, array *pb.Job, dest string) error {
 		}
 	}
 	if failed > 0 {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%d of %d runs could not be downloaded", failed, len(list.Runs)).Hint("to retry, repeat the command with --force")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%d of %d runs could not be downloaded", failed, len(list.Runs)).
+			Hint("to retry, repeat the command with --force")
 	}
 	return nil
 }
@@ -119,7 +121,8 @@ func workdirWithoutUpload(spec *pb.JobSpec) (dir string) {
 func (p *pull) pullRun(ctx context.Context, run *pb.Run, dest string) error {
 	files, err := p.collectFiles(ctx, run.JobId)
 	switch {
-	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND, fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT && !client.Finished(run.State):
+	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND,
+		fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT && !client.Finished(run.State):
 		p.a.Eprintf("skipped %s: %s\n", run.JobId, fault.From(err).Fault.Message)
 		return nil
 	case err != nil:
