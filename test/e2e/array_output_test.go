@@ -105,13 +105,13 @@ outputs: [{path: out, artifact: tokens}]
 	}
 }
 
-func TestShardedInputRejectsPathsThatPacksHide(t *testing.T) {
+func TestShardedInputFindsConflictsInOutputsWithLinks(t *testing.T) {
 	skipIfShort(t)
 	c := startCluster(t, 1, 1, "")
 	mustRun(t, c, "run", "--wait", writeJobFile(t, "name: prepare\narray: {count: 2}\noutputs: [{path: out, artifact: tokens}]\n"+
 		"command: mkdir -p out/data && echo $LLMOS_ARRAY_INDEX > out/data/rows && ln -s data out/latest"))
 	const train = "name: %s\ncount: 2\nretries: 0\ninputs: [{artifact: tokens, shard: by-rank%s}]\ncommand: exit 0"
-	const want = "has symbolic links or very many files; to get a directory for each index, set layout: by-index"
+	const want = `such as "data/rows"; to get a directory for each index, set layout: by-index`
 	if r := runCLI(t, c, "run", "--wait", writeJobFile(t, fmt.Sprintf(train, "merged", ""))); r.code == 0 {
 		t.Errorf("llmos run: %v, want a failed job", r)
 	}

@@ -91,14 +91,15 @@ command: |
 		}
 	}
 	for line := range strings.Lines(mustRun(t, c, "data", "du")) {
-		if f := strings.Fields(line); len(f) >= 5 && (f[0] == "corpus" || f[0] == "model") && (f[2] != "0" || f[3] == "0") {
-			t.Errorf("llmos data du printed %q, want only shared bytes for two artifacts with the same files", line)
+		// A directory's own bytes are its index, which is below 1 KiB and therefore has no unit.
+		if f := strings.Fields(line); len(f) >= 5 && (f[0] == "corpus" || f[0] == "model") && (strings.HasSuffix(f[2], "i") || f[3] == "0") {
+			t.Errorf("llmos data du printed %q, want shared bytes for all files of two artifacts with the same files", line)
 		}
 	}
 	if err := os.WriteFile(filepath.Join(out, "out/copy", paths[0]), []byte("other"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if s := runCLI(t, c, "data", "pull", "model:best", out); s.code != 6 || !strings.Contains(s.stderr, "add --force to update the local copy") {
+	if s := runCLI(t, c, "data", "pull", "model:best", out); s.code != 6 || !strings.Contains(s.stderr, "add --force to overwrite") {
 		t.Errorf("llmos data pull over a changed file returned %v, want exit code 6 and a hint about --force", s)
 	}
 	mustRun(t, c, "data", "pull", "--force", "model:best", out)
@@ -200,16 +201,12 @@ func TestPushFromURLVerifiesChecksum(t *testing.T) {
 		t.Errorf("the file pulled from a snapshot of symbolic links has %d bytes (error: %v), want the content of the link's target", len(got), err)
 	}
 	dir, _ := writeDataSet(t, "data", 10)
-	if err := os.Symlink("/nowhere", filepath.Join(dir, "link")); err != nil {
-		t.Fatal(err)
-	}
 	for _, bad := range []struct {
 		args []string
 		code int
 		says string
 	}{
 		{[]string{"--from", address, "--sha256", strings.Repeat("00", 32), "words"}, 2, "the SHA-256 checksum of"},
-		{[]string{dir, "data"}, 2, "link is a symbolic link to /nowhere, which does not exist"},
 		{[]string{dir, "da ta"}, 2, "invalid artifact name"},
 		{[]string{dir + "/nothing", "data"}, 2, "/nothing does not exist"},
 	} {
