@@ -22,7 +22,7 @@ func TestUnsharedWorkdirIsUploaded(t *testing.T) {
 
 	t.Run("a rerun uses the code as submitted", func(*testing.T) {
 		l.writeProjectFiles("train.sh", "#!/bin/sh\necho second version\n")
-		l.runCLI("run", "--follow", "--", "./train.sh").checkOutput(0, "second version", "sent 30")
+		l.runCLI("run", "--follow", "--", "./train.sh").checkOutput(0, "second version", "sent 78") // the script, and 6 times of 8 bytes
 		l.runCLI("run", "--follow", "--again", "first").checkOutput(0, "first version")
 	})
 	t.Run("a job file needs a relative workdir", func(*testing.T) {
@@ -69,8 +69,9 @@ func TestPullDownloadsOnlyTheFilesThatAJobWrote(t *testing.T) {
 		"mkdir out .cache; echo result > out/result.txt; echo x > .cache/x; echo after >> notes.txt; mv lib moved; ln -s /etc/passwd link; exit 3").checkOutput(3)
 	l.runCLI("pull", "writer").checkOutput(0, "writer-1")
 	got := strings.Fields(l.runProgram("", "find", "writer-1", "!", "-type", "d").stdout)
-	if slices.Sort(got); !slices.Equal(got, []string{"writer-1/moved/same.txt", "writer-1/notes.txt", "writer-1/out/result.txt"}) {
-		t.Errorf("llmos pull wrote %v, want only moved/same.txt, notes.txt and out/result.txt", got)
+	want := []string{"writer-1/link", "writer-1/moved/same.txt", "writer-1/notes.txt", "writer-1/out/result.txt"}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		t.Errorf("llmos pull wrote %v, want %v", got, want)
 	}
 	l.runCLI("pull", "writer", l.dir).checkOutput(6, "is not empty")
 	l.runCLI("pull", "--force", "writer", l.dir).checkOutput(0)

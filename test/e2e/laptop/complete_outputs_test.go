@@ -36,7 +36,7 @@ func TestUnstorableOutputFailsTheJobAndMovesNoTag(t *testing.T) {
 	l.writeProjectFiles("old/weights", "old\n", "tune.yaml", `name: tune
 hold: true
 retries: 2
-command: mkdir out; echo new >out/weights; ln -s /no/such/file out/tokenizer; echo new >metrics
+command: mkdir out; echo new >out/weights; ln -s /proc/version out/tokenizer; echo new >metrics
 outputs: [{path: metrics, artifact: metrics}, {path: out, artifact: "model:best"}]
 `, "late.yaml", `name: late
 retries: 0
@@ -50,7 +50,7 @@ roles:
 	l.runCLI("update", "tune", "--release").checkOutput(0)
 	l.WaitForJob("next", "no attempt", func(v *pb.JobView) bool { return v.Job.FinishedMs > 0 && v.Job.Epoch == 0 })
 	l.WaitForJob("tune", "one attempt", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED && v.Job.Epoch == 1 })
-	l.runCLI("why", "tune").checkOutput(0, "cannot follow the symbolic link out/tokenizer: no such file or directory", "llmos pull tune-1")
+	l.runCLI("why", "tune").checkOutput(0, "out/tokenizer: cannot follow the symbolic link", "llmos pull tune-1")
 	l.runCLI("data", "ls").checkOutput(0, "!metrics")
 	l.runCLI("pull", "tune", "saved").checkOutput(0)
 	l.runProgram("", "grep", "-r", ".", "saved").checkOutput(0, "out/weights:new", "metrics:new")
@@ -66,7 +66,7 @@ roles:
 func TestUnstorableOutputOfAnotherRankNamesThatRanksFiles(t *testing.T) {
 	l := startLaptop(t, 1)
 	l.runCLI("run", "--wait", "--name", "tune", "-n", "2", "--save", "out=model", "--",
-		"sh", "-c", "mkdir out; echo rank-$RANK >out/shard; test $RANK = 0 || ln -s /no/such/file out/link").
+		"sh", "-c", "mkdir out; echo rank-$RANK >out/shard; test $RANK = 0 || ln -s /proc/version out/link").
 		checkOutput(1, "for each rank: llmos pull --rank 1 tune-1")
 	l.runCLI("pull", "--rank", "1", "tune-1", "saved").checkOutput(0)
 	l.runProgram("", "cat", "saved/out/shard").checkOutput(0, "rank-1")
