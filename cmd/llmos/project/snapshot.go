@@ -143,6 +143,12 @@ func List(ctx context.Context, dir string, o Options) (*Snapshot, error) {
 		kept := selector.review(s.Listing.Entries[1:])
 		s.Listing.Keep(func(e *dirtree.ListedEntry) bool { return kept[e.Path] != nil })
 	}
+	// Omitted files, such as caches and the probe for a shared directory, change the times of their directories.
+	for _, e := range s.Listing.Entries {
+		if e.Mode.IsDir() {
+			e.Modified = 0
+		}
+	}
 	entries := s.Listing.Entries[1:]
 	sizes := map[string]usage{}
 	for _, e := range entries {

@@ -20,6 +20,10 @@ func TestUnsharedWorkdirIsUploaded(t *testing.T) {
 	l.runCLI("data", "ls").checkOutput(0, "!default/code/")
 	l.runCLI("data", "ls", "--internal").checkOutput(0, "KIND", "default/code/")
 
+	t.Run("omitted files create no snapshot", func(*testing.T) {
+		l.writeProjectFiles("lib/__pycache__/util.pyc", "")
+		l.runCLI("run", "--follow", "--", "./train.sh").checkOutput(0, "first version", "sent 0 bytes")
+	})
 	t.Run("a rerun uses the code as submitted", func(*testing.T) {
 		l.writeProjectFiles("train.sh", "#!/bin/sh\necho second version\n")
 		l.runCLI("run", "--follow", "--", "./train.sh").checkOutput(0, "second version", "sent 78") // the script, and 6 times of 8 bytes

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
@@ -167,7 +168,7 @@ func (r *roundTrip) checkInput(version int, want dirgen.Listing, node int, sourc
 	r.T.Helper()
 	r.run(node, "step list $LLMOS_INPUTS/in input", "--input", "in="+source)
 	got := r.noted("input")
-	r.check("the input", version, got, want.AsInput(got))
+	r.check("the input", version, got, want.AsInput(got, !strings.HasPrefix(source, "checkpoint://")))
 }
 
 func (r *roundTrip) testPush() {
@@ -256,7 +257,7 @@ func (r *roundTrip) testCheckpoint() {
 		job = r.run(version, list+script, "--checkpoint-path", "out", "--resume", job)
 		r.check("the restored directory", version, r.noted("restored"), want)
 		got := r.noted("resume")
-		r.check("$LLMOS_RESUME", version, got, want.AsInput(got))
+		r.check("$LLMOS_RESUME", version, got, want.AsInput(got, true))
 		return job
 	}
 
