@@ -21,6 +21,7 @@ var harmlessFields = map[string]string{
 	"llmos.v1.Checkpoint.proof":                    "the leader removes it before it proposes a command",
 	"llmos.v1.ArtifactRef.manifest_sha256":         "names content, which only those may read who may read its artifact",
 	"llmos.v1.ArtifactVersion.manifest_sha256":     "likewise",
+	"llmos.v1.ArtifactVersion.files_sha256":        "likewise",
 	"llmos.v1.Checkpoint.manifest_sha256":          "likewise",
 	"llmos.v1.CheckpointContent.manifest_sha256":   "likewise",
 	"llmos.v1.HoldArtifact.manifest_sha256":        "likewise",

@@ -257,7 +257,7 @@ func (o *oldContent) checkTask(dir, script string, args ...string) {
 func (o *oldContent) checkCopy(subject, script string) {
 	o.t.Helper()
 	got := o.list(o.copy)
-	o.compare(subject, got, o.listScript(script).AsInput(got, true))
+	o.compare(subject, got, o.listScript(script).AsInput(got, false))
 	o.Must(dirgen.Remove(o.copy))
 }
 

@@ -163,7 +163,7 @@ func hashFile(path string) (sum [sha256.Size]byte, err error) {
 
 // AsInput returns the listing that an input must have, for a comparison with got. Each entry of an input can be
 // read-only. A file outside the packs can be a link to a node's stored copy, which has all read permissions. A
-// checkpoint has no packs.
+// checkpoint, and a small directory of an earlier release, have no packs.
 func (l Listing) AsInput(got Listing, hasPacks bool) Listing {
 	want := Listing{}
 	for name, e := range l {
