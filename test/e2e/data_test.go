@@ -92,7 +92,8 @@ command: |
 	}
 	for line := range strings.Lines(mustRun(t, c, "data", "du")) {
 		// A directory's own bytes are its index, which is below 1 KiB and therefore has no unit.
-		if f := strings.Fields(line); len(f) >= 5 && (f[0] == "corpus" || f[0] == "model") && (strings.HasSuffix(f[2], "i") || f[3] == "0") {
+		f := strings.Fields(line)
+		if len(f) >= 5 && (f[0] == "corpus" || f[0] == "model") && (strings.HasSuffix(f[2], "i") || f[3] == "0") {
 			t.Errorf("llmos data du printed %q, want shared bytes for all files of two artifacts with the same files", line)
 		}
 	}

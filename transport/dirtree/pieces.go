@@ -218,7 +218,9 @@ func (p *Piece) ReadAt(dst []byte, at int64) (n int, _ error) {
 			if _, err := new(Reader).Open(&e.Entry).ReadAt(part, from); err != nil {
 				return n, err
 			}
-		} else if err := p.listing.readFile(e, ReadOptions{}, func(f *os.File) error { return chunk.ReadSparse(f, part, from) }); err != nil {
+		} else if err := p.listing.readFile(e, ReadOptions{}, func(f *os.File) error {
+			return chunk.ReadSparse(f, part, from)
+		}); err != nil {
 			return n, err
 		}
 		n += len(part)

@@ -94,8 +94,8 @@ func (p *pull) pullArrayOutput(ctx context.Context, list *pb.ListArtifactsRespon
 	}
 	newest := output.Newest
 	if newest.ArrayPart == nil {
-		return clibase.InvalidInputf("version %d of artifact %s is not from a job array, or is from a sweep", newest.Version, newest.Artifact).
-			Hint("omit --by-index")
+		return clibase.InvalidInputf("version %d of artifact %s is not from a job array, or is from a sweep",
+			newest.Version, newest.Artifact).Hint("omit --by-index")
 	}
 	output.Parts = slices.DeleteFunc(output.Parts, func(p arrayoutput.Part) bool { return arrayoutput.IsLost(p.Version) })
 	missing := output.Missing(nil)
@@ -113,7 +113,8 @@ func (p *pull) pullArrayOutput(ctx context.Context, list *pb.ListArtifactsRespon
 	if missing != "" {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download is incomplete: it lacks the output of %s of job array %s",
 			missing, newest.ArrayPart.Array).
-			Hint("wait for the array, or rerun those indices with llmos run --again; to download one index, name its version, such as %s@%d",
+			Hint("wait for the array, or rerun those indices with llmos run --again; "+
+				"to download one index, name its version, such as %s@%d",
 				newest.Artifact, newest.Version)
 	}
 	return nil
