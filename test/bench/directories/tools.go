@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 
 	"llmos/test/harness/rig"
 )
@@ -68,9 +69,10 @@ func startRestic(ctx context.Context, source, dir, pulled string) (*tool, error)
 	if err != nil {
 		return nil, err
 	}
+	option := "sftp.command=" + strings.ReplaceAll(ssh, `"`, "'") + " 127.0.0.1 -s sftp" // restic parses the option as CSV
 	command := func(args ...string) func() *exec.Cmd {
 		return func() *exec.Cmd {
-			cmd := exec.CommandContext(ctx, "restic", append(args, "-q", "-o", "sftp.command="+ssh+" 127.0.0.1 -s sftp")...)
+			cmd := exec.CommandContext(ctx, "restic", append(args, "-q", "-o", option)...)
 			cmd.Dir = filepath.Dir(source)
 			cmd.Env = append(os.Environ(), "RESTIC_PASSWORD=benchmark", "RESTIC_CACHE_DIR="+filepath.Join(dir, "cache"),
 				"RESTIC_REPOSITORY=sftp:127.0.0.1:"+filepath.Join(dir, "repository"))
