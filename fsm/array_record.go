@@ -36,7 +36,7 @@ func (a *applier) isRecordRetained(artifact *pb.Artifact, record []*pb.ArtifactV
 	return slices.ContainsFunc(record, func(v *pb.ArtifactVersion) bool { return a.retentionReason(artifact, v) != "" })
 }
 
-// joinRecord gives a version that is about to be published the settings of its record.
+// joinRecord copies the settings of an array's record to a new version of that record.
 func (a *applier) joinRecord(next *pb.ArtifactVersion) {
 	if record := a.recordOf(next); len(record) > 0 {
 		newest := record[len(record)-1]

@@ -155,8 +155,11 @@ func addInputCopy(spec *exec.Spec, dir, name, root string) error {
 	if spec.UsesContainerRuntime() {
 		return os.MkdirAll(at, 0o755)
 	}
-	// The task's overlay hides the link, which serves the node's other processes.
-	return errors.Join(os.MkdirAll(filepath.Dir(at), 0o755), os.Symlink(filepath.Join(root, name), at))
+	if err := os.MkdirAll(filepath.Dir(at), 0o755); err != nil {
+		return err
+	}
+	// The node's other processes find the input through this link. The task's overlay hides the link.
+	return os.Symlink(filepath.Join(root, name), at)
 }
 
 // ShareReadOnlyFiles returns a chunk.StageOptions.Share for files that tasks must not change. The

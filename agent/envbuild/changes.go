@@ -142,7 +142,10 @@ func (c *Changes) scan(ctx context.Context, taskDir string, b *baseline) error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(files.CheckComplete(), files.CheckHardLinks(b.Owner.UID)); err != nil {
+	if err := files.CheckComplete(); err != nil {
+		return err
+	}
+	if err := files.CheckHardLinks(b.Owner.UID); err != nil {
 		return err
 	}
 	files.AddDeletions(maps.Keys(b.Files))

@@ -72,7 +72,7 @@ func (s Site) configureStableWorkdir(a *pb.Assignment, spec *exec.Spec) {
 	}
 }
 
-// ConfigureInputs gives a task the inputs in dir, which is the directory "inputs" of the task directory.
+// ConfigureInputs sets up a task's access to the inputs in dir, which is the directory "inputs" of the task directory.
 // Code and environments move out of dir, so a task that has no other input needs no mount.
 func (s Site) ConfigureInputs(a *pb.Assignment, dir string, spec *exec.Spec) {
 	isData := func(in *pb.AssignedInput) bool { return in.GetUse() == pb.InputUse_INPUT_USE_UNSPECIFIED }

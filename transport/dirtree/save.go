@@ -88,7 +88,7 @@ type saver struct {
 	files []chunk.TreeFile
 }
 
-// add gives a piece to the store. name is unique in the scratch directory.
+// add writes a piece to the store. name is unique in the scratch directory.
 func (s *saver) add(ctx context.Context, p *Piece, name string) (err error) {
 	var f chunk.TreeFile
 	var failures []*EntryError

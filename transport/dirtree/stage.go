@@ -27,7 +27,12 @@ type StageOptions struct {
 // file or directory.
 func Stage(ctx context.Context, store *chunk.Store, d chunk.Digest, dir string, o StageOptions) (staged string, err error) {
 	tmp := dir + ".staging"
-	if err := errors.Join(removeTree(tmp), removeTree(dir), os.Mkdir(tmp, 0o700)); err != nil {
+	for _, leftover := range []string{tmp, dir} {
+		if err := removeTree(leftover); err != nil {
+			return "", fmt.Errorf("stage %s: %w", d, err)
+		}
+	}
+	if err := os.Mkdir(tmp, 0o700); err != nil {
 		return "", fmt.Errorf("stage %s: %w", d, err)
 	}
 	isPrivate, err := stage(ctx, store, d, o, func(t *Tree, _ *ExtractOptions) (string, error) {

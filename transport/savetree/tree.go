@@ -1,7 +1,6 @@
 package savetree
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"io/fs"
@@ -45,7 +44,10 @@ func (x *Index) Tree(parts []dirtree.Content, top string) (*dirtree.Tree, error)
 	if top == "" {
 		return &m.Tree, nil
 	}
-	return cmp.Or(m.Sub(top), m.SubDir(top)), nil
+	if sub := m.Sub(top); sub != nil {
+		return sub, nil
+	}
+	return m.SubDir(top), nil
 }
 
 // ReadIndex returns the index of a part.

@@ -1,7 +1,6 @@
 package project
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,7 +56,10 @@ func ListGitHistory(ctx context.Context, dir, scratch string, l *dirtree.Listing
 		}
 		gitDir = filepath.Join(scratch, ".git")
 	}
-	return cmp.Or(add(linksDir, prefix), add(gitDir, path.Join(prefix, ".git")))
+	if err := add(linksDir, prefix); err != nil {
+		return err
+	}
+	return add(gitDir, path.Join(prefix, ".git"))
 }
 
 // copyGitLinks copies the tracked symbolic links and the .git files of submodules into dest. A snapshot
