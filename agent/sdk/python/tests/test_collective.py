@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -87,8 +88,10 @@ class CollectiveTest(unittest.TestCase):
     def test_dead_rank_is_named(self) -> None:
         first, dead, last = run_ranks(DYING_RANK_SCRIPT, 3)
         self.assertEqual(dead[0], -signal.SIGKILL)
-        for _, out in (first, last):
-            self.assertIn("1 rank 1 of job sdk-1 (epoch 1) closed its connection during collective 5\n", out)
+        # The first release starts a hub for each rank, so a survivor can first hear of the death from the other survivor.
+        failure = re.escape("1 rank 1 of job sdk-1 (epoch 1) closed its connection during collective 5")
+        for (_, out), other_survivor in ((first, 2), (last, 0)):
+            self.assertRegex(out, rf"{failure}( \(reported by rank {other_survivor}\))?\n")
 
 
 if __name__ == "__main__":
