@@ -223,3 +223,22 @@ func TestSlowlySendingRankCausesStallTimeout(t *testing.T) {
 		}
 	})
 }
+
+// TestRelayedFailureNamesFailedRankAndReporter checks the error of a rank that learns of a failure
+// from a third rank, before it observes that failure itself.
+func TestRelayedFailureNamesFailedRankAndReporter(t *testing.T) {
+	groups := joinAllRanks(t, newGroupConfigs(t, 3))
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+	reporter.Go(func() {
+		if err := groups[0].Abort(&RankError{Rank: 1, Problem: "closed its connection", During: "collective 5"}); err != nil {
+			t.Error(err)
+		}
+	})
+
+	err := groups[2].Barrier(t.Context())
+	const want = "rank 1 of job charlm-1 (epoch 1) closed its connection during collective 5 (reported by rank 0)"
+	if err == nil || err.Error() != want {
+		t.Errorf("Barrier() on rank 2 returned %v, want %q", err, want)
+	}
+}
