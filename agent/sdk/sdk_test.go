@@ -1,7 +1,9 @@
 package sdk
 
 import (
+	"bufio"
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,6 +12,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"llmos/test/harness/releases"
 	"llmos/test/harness/rig/wires"
@@ -86,11 +89,10 @@ func TestPythonCollectivesRunAcrossLocalRanks(t *testing.T) {
 	t.Skip("numpy is not installed")
 }
 
-// TestOldSDKsWorkWithCurrentCollectiveHub runs the collective tests with the SDK of each release,
-// because users keep old SDKs in their environments. The first release starts a hub in every rank
-// whose LOCAL_RANK is 0.
+// TestOldSDKsWorkWithCurrentCollectiveHub runs the collective tests with the SDK of each release but
+// the first, because users keep old SDKs in their environments.
 func TestOldSDKsWorkWithCurrentCollectiveHub(t *testing.T) {
-	for _, r := range releases.All() {
+	for _, r := range releases.All()[1:] {
 		t.Run(r.Commit, func(t *testing.T) {
 			if testing.Short() && r.Commit != releases.Latest().Commit {
 				t.Skip("make test-all also tests the earlier releases")
@@ -100,9 +102,51 @@ func TestOldSDKsWorkWithCurrentCollectiveHub(t *testing.T) {
 	}
 }
 
+// TestHubRejectsSDKThatStartsHubInEachTask runs one of two local tasks with the first release's SDK.
+func TestHubRejectsSDKThatStartsHubInEachTask(t *testing.T) {
+	keyFile := filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(keyFile, bytes.Repeat([]byte("ab"), 32), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, systemPython, "-W", "ignore", "-c", "import llmos.collective as c; c.barrier()")
+	cmd.Env = append(releasedSDKEnv(t, releases.First().Commit), "RANK=1", "WORLD_SIZE=2", "LOCAL_RANK=0", "LOCAL_WORLD_SIZE=1",
+		"LLMOS_LOCAL_RANK=1", "LLMOS_LOCAL_WORLD_SIZE=2", "LLMOS_JOB_ID=sdk-1", "LLMOS_EPOCH=1",
+		"MASTER_ADDR=127.0.0.1", "MASTER_PORT=1", "LLMOS_ATTEMPT_KEY_FILE="+keyFile)
+	stderr, err := cmd.StderrPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	got, err := bufio.NewReader(stderr).ReadString('\n')
+	cancel() // The rank would try to reach its hub for a minute.
+	_ = cmd.Wait()
+	want := "llmos: the collective hub has stopped: the Python SDK of this job is too old for several tasks on one node; " +
+		"upgrade the llmos package in the job's environment\n"
+	if got != want {
+		t.Errorf("the task printed %q (%v), want %q", got, err, want)
+	}
+}
+
 func testReleasedSDK(t *testing.T, released string) {
-	const python = "/usr/bin/python3"
-	if exec.Command(python, "-c", "import numpy").Run() != nil {
+	cmd := exec.Command(systemPython, "-m", "unittest", "-v", "test_collective")
+	cmd.Dir = "python/tests"
+	cmd.Env = releasedSDKEnv(t, released)
+	if out, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(out), "skipped") {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
+// systemPython has os.memfd_create, which old SDKs need and other builds of Python can lack.
+const systemPython = "/usr/bin/python3"
+
+// releasedSDKEnv returns an environment in which systemPython uses a release's SDK with the current hub.
+func releasedSDKEnv(t *testing.T, released string) []string {
+	t.Helper()
+	if exec.Command(systemPython, "-c", "import numpy").Run() != nil {
 		t.Skip("numpy is not installed")
 	}
 	archive, err := exec.Command("git", "-C", "../..", "archive", released, "agent/sdk/python/src").Output()
@@ -119,12 +163,7 @@ func testReleasedSDK(t *testing.T, released string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(python, "-m", "unittest", "-v", "test_collective")
-	cmd.Dir = "python/tests"
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(dir, "agent/sdk/python/src"), "PYTHONDONTWRITEBYTECODE=1", "LLMOS_PROGRAM="+self)
-	if out, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(out), "skipped") {
-		t.Fatalf("%v\n%s", err, out)
-	}
+	return append(os.Environ(), "PYTHONPATH="+filepath.Join(dir, "agent/sdk/python/src"), "PYTHONDONTWRITEBYTECODE=1", "LLMOS_PROGRAM="+self)
 }
 
 // TestPythonCollectivesRunAcrossTwoHosts runs four ranks in two network namespaces that act as

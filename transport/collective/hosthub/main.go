@@ -1,6 +1,7 @@
 package hosthub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -12,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"llmos/proto/taskconventions"
 	"llmos/transport/collective"
 )
 
@@ -34,6 +36,11 @@ func Main(args []string) int {
 	return 0
 }
 
+// errHubInEachTask rejects an SDK that starts a hub in each task of a node. Those hubs would compete
+// for one socket name, and the winner would wait for the others until the join timeout.
+var errHubInEachTask = errors.New("the Python SDK of this job is too old for several tasks on one node; " +
+	"upgrade the llmos package in the job's environment")
+
 func runFromArgs(args []string) error {
 	c, err := configFromEnv()
 	if err != nil {
@@ -46,6 +53,10 @@ func runFromArgs(args []string) error {
 	listen := flags.Int("listen", -1, "file descriptor of the listening socket for rank 0's hub")
 	if err := flags.Parse(args); err != nil {
 		return err
+	}
+	nodeTasks := cmp.Or(os.Getenv(taskconventions.EnvLocalWorldSize), "1")
+	if nodeTasks != "1" && *master == "" && *listen < 0 && c.Local < c.Group.World {
+		return errHubInEachTask
 	}
 	if *master != "" {
 		host, port, err := net.SplitHostPort(*master)

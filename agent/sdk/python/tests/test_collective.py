@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -70,6 +69,7 @@ def run_ranks(script: str, world: int) -> List[Tuple[int, str]]:
                            "LLMOS_JOB_ID": "sdk-1", "MASTER_ADDR": "127.0.0.1", "LLMOS_ATTEMPT_KEY_FILE": key.name}
             started.append(running.enter_context(subprocess.Popen(
                 [sys.executable, "-c", script], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)))
+            running.callback(started[-1].kill)  # after a timeout, Popen would otherwise wait for the rank without a limit
         return [(process.wait(), out) for process, out in [(process, process.communicate(timeout=120)[0]) for process in started]]
 
 
@@ -88,10 +88,8 @@ class CollectiveTest(unittest.TestCase):
     def test_dead_rank_is_named(self) -> None:
         first, dead, last = run_ranks(DYING_RANK_SCRIPT, 3)
         self.assertEqual(dead[0], -signal.SIGKILL)
-        # The first release starts a hub for each rank, so a survivor can first hear of the death from the other survivor.
-        failure = re.escape("1 rank 1 of job sdk-1 (epoch 1) closed its connection during collective 5")
-        for (_, out), other_survivor in ((first, 2), (last, 0)):
-            self.assertRegex(out, rf"{failure}( \(reported by rank {other_survivor}\))?\n")
+        for _, out in (first, last):
+            self.assertIn("1 rank 1 of job sdk-1 (epoch 1) closed its connection during collective 5\n", out)
 
 
 if __name__ == "__main__":

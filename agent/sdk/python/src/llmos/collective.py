@@ -109,8 +109,7 @@ def join(store: Optional[Store] = None, patience_s: Optional[float] = None) -> _
                 environment = {**os.environ, "RANK": str(this_task.rank), "WORLD_SIZE": str(this_task.world_size),
                                "LLMOS_JOB_ID": this_task.job_id or "local", "LLMOS_EPOCH": str(this_task.epoch),
                                "MASTER_ADDR": this_task.master_addr, "MASTER_PORT": str(this_task.master_port or 1),
-                               # --local gives the number of ranks, so the hub need not find other
-                               # tasks.
+                               # This hub serves all tasks of the node, which --local counts.
                                "LLMOS_LOCAL_RANK": "0", "LLMOS_LOCAL_WORLD_SIZE": "1"}
                 program = _find_binary()
                 if program is None:
