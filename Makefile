@@ -115,11 +115,11 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 
 # The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
 E2E_HALF := '^Test[A-K]'
-# These packages also mostly wait. They start when one half of test/e2e has finished.
-MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies e2e/notify e2e/serve upgrade e2e/usage)
-# These packages start when a second group has finished, so that all groups finish at about the same time.
+# These packages take longest, so they start as soon as one half of test/e2e has finished.
 LONGEST     := llmos/test/e2e/laptop llmos/test/e2e/tenants
-TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-mostly-idle test-longest
+# These packages also mostly wait. They start when a second group has finished, so that all groups finish at about the same time.
+MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies e2e/notify e2e/serve upgrade e2e/usage)
+TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-longest test-mostly-idle
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
 	$(FAST_BUILD) go vet ./...
