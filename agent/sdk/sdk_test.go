@@ -163,7 +163,8 @@ func releasedSDKEnv(t *testing.T, released string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return append(os.Environ(), "PYTHONPATH="+filepath.Join(dir, "agent/sdk/python/src"), "PYTHONDONTWRITEBYTECODE=1", "LLMOS_PROGRAM="+self)
+	source := filepath.Join(dir, "agent/sdk/python/src")
+	return append(os.Environ(), "PYTHONPATH="+source, "PYTHONDONTWRITEBYTECODE=1", "LLMOS_PROGRAM="+self)
 }
 
 // TestPythonCollectivesRunAcrossTwoHosts runs four ranks in two network namespaces that act as
