@@ -12,6 +12,7 @@ import (
 
 	"llmos/agent/taskfs"
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 	"llmos/transport/savetree"
 )
 
@@ -33,7 +34,7 @@ type FileID struct {
 
 // hasSameData reports whether two IDs differ at most in their permissions.
 func (id FileID) hasSameData(other FileID) bool {
-	other.Mode = other.Mode.Type() | id.Mode.Perm()
+	other.Mode = other.Mode.Type() | id.Mode&^fs.ModeType
 	return id == other
 }
 
@@ -141,7 +142,8 @@ func (w *treeWalker) walkChildren(n *treeNode, depth int) error {
 
 func (n *treeNode) setInfo(info fs.FileInfo) {
 	stat := info.Sys().(*syscall.Stat_t)
-	n.id = FileID{Inode: stat.Ino, Size: stat.Size, Modified: stat.Mtim.Nano(), Mode: info.Mode() & (fs.ModePerm | fs.ModeDir | fs.ModeSymlink), UID: stat.Uid}
+	n.id = FileID{Inode: stat.Ino, Size: stat.Size, Modified: stat.Mtim.Nano(), UID: stat.Uid}
+	n.id.Mode = dirtree.StoredMode(info.Mode()) & (fs.ModePerm | fs.ModeDir | fs.ModeSymlink | savetree.DirBits)
 	n.written = writeTime(stat).UnixNano()
 	n.changed = stat.Ctim.Nano()
 }

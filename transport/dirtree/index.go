@@ -159,6 +159,9 @@ func appendText(b []byte, text string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(text))), text...)
 }
 
+// StoredMode returns the part of a mode that a stored directory keeps.
+func StoredMode(mode fs.FileMode) fs.FileMode { return fileMode(mode.Type(), unixMode(mode)) }
+
 // unixMode returns the permissions, and a directory's setgid and sticky bits.
 func unixMode(mode fs.FileMode) int64 {
 	bits := int64(mode.Perm())

@@ -171,7 +171,7 @@ func Walk(ctx context.Context, root chunk.Root, top, name string, o WalkOptions)
 
 func (w *walker) newEntry(name string, info fs.FileInfo) *ListedEntry {
 	e := &ListedEntry{Path: name, Modified: EncodeTime(info.ModTime()), source: w.source}
-	e.Mode = fileMode(info.Mode().Type(), unixMode(info.Mode()))
+	e.Mode = StoredMode(info.Mode())
 	if info.Mode().IsRegular() {
 		e.Size = info.Size()
 	}

@@ -20,6 +20,7 @@ import (
 	"unicode/utf8"
 
 	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // Paths in a part, relative to chunk.TreeName.
@@ -36,6 +37,9 @@ const (
 
 // NoStep is the step of an entry that has none.
 const NoStep = -1
+
+// DirBits has the bits of a directory's mode that a part keeps besides the permissions.
+const DirBits = fs.ModeSetgid | fs.ModeSticky
 
 // Kind is the role of an entry.
 type Kind string
@@ -113,6 +117,8 @@ type File struct {
 	Inherited bool        `json:"inherited,omitempty"`
 	// The regular files of one part with the same nonzero HardLink are names of one file. The manifest has each name.
 	HardLink int `json:"hard_link,omitempty"`
+	// Only the stored form uses this field. Release 0.10.0 takes an index with those bits in Mode for corrupt.
+	DirBits fs.FileMode `json:"dir_bits,omitempty"`
 
 	ModeChanged int64 `json:"-"` // when the rank changed the permissions of a restored file; see Index.Modes
 
@@ -172,6 +178,10 @@ func (x *Index) Encode() ([]byte, error) {
 	escaped.Modes = slices.Clone(x.Modes)
 	escaped.Parents = slices.Clone(x.Parents)
 	escaped.forEachName(func(name *string) { *name = escapeName(*name) })
+	escaped.forEachFile(func(f *File) {
+		f.DirBits = f.Mode & DirBits
+		f.Mode &^= DirBits
+	})
 	return json.Marshal(&escaped)
 }
 
@@ -192,6 +202,10 @@ func Decode(data []byte) (*Index, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: invalid index of a checkpoint directory: %w", chunk.ErrCorrupt, err)
 	}
+	x.forEachFile(func(f *File) {
+		f.Mode = dirtree.StoredMode(f.Mode | f.DirBits&DirBits)
+		f.DirBits = 0
+	})
 	return x, nil
 }
 
@@ -237,11 +251,11 @@ func (x *Index) forEachName(fn func(*string)) {
 		e := &x.Entries[i]
 		fn(&e.Path)
 		fn(&e.Series)
-		for k := range e.Files {
-			fn(&e.Files[k].Path)
-			fn(&e.Files[k].Link)
-		}
 	}
+	x.forEachFile(func(f *File) {
+		fn(&f.Path)
+		fn(&f.Link)
+	})
 	for i := range x.Removed {
 		fn(&x.Removed[i].Path)
 	}
@@ -251,8 +265,17 @@ func (x *Index) forEachName(fn func(*string)) {
 	for i := range x.Modes {
 		fn(&x.Modes[i].Path)
 	}
+}
+
+// forEachFile calls fn for the files of all entries, and for their parents.
+func (x *Index) forEachFile(fn func(*File)) {
+	for _, e := range x.Entries {
+		for i := range e.Files {
+			fn(&e.Files[i])
+		}
+	}
 	for i := range x.Parents {
-		fn(&x.Parents[i].Path)
+		fn(&x.Parents[i])
 	}
 }
 

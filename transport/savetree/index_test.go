@@ -1,6 +1,7 @@
 package savetree
 
 import (
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"maps"
@@ -21,6 +22,22 @@ func TestIndexKeepsAnyFileName(t *testing.T) {
 	data, err := want.Encode()
 	if err != nil {
 		t.Fatal(err)
+	}
+	if got, err := Decode(data); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode(Encode()) = %+v, %v, want %+v", got, err, want)
+	}
+}
+
+// Release 0.10.0 rejects an index whose modes have other bits than the type and the permissions.
+func TestIndexStoresBitsOfDirectoriesOutsideTheMode(t *testing.T) {
+	want := &Index{Parents: []File{{Path: "a", Mode: fs.ModeDir | DirBits | 0o770}}}
+	data, err := want.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var stored struct{ Parents []struct{ Mode fs.FileMode } }
+	if err := json.Unmarshal(data, &stored); err != nil || stored.Parents[0].Mode != fs.ModeDir|0o770 {
+		t.Errorf("the index is %s, %v, want only the type and the permissions in the mode", data, err)
 	}
 	if got, err := Decode(data); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("Decode(Encode()) = %+v, %v, want %+v", got, err, want)

@@ -239,7 +239,7 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 		return err
 	}
 	for _, dir := range slices.Backward(r.restrictedDirs) {
-		if err := r.setDirMode(dir.Path, dir.Mode.Perm()); err != nil {
+		if err := r.setDirMode(dir.Path, dir.Mode); err != nil {
 			return err
 		}
 	}
@@ -318,25 +318,25 @@ func (r *treeRestore) makeDir(f savetree.File) error {
 	if _, err := root.Lstat(name); err == nil {
 		return nil
 	}
-	perm := f.Mode.Perm() | 0o700
-	if perm != f.Mode.Perm() {
+	mode := f.Mode | 0o700
+	if mode != f.Mode {
 		r.restrictedDirs = append(r.restrictedDirs, f)
 	}
-	if err := root.MkdirAll(name, perm); err != nil {
+	if err := root.MkdirAll(name, mode.Perm()); err != nil {
 		return err
 	}
-	return r.setDirMode(f.Path, perm) // the umask has applied to the new directory
+	return r.setDirMode(f.Path, mode) // the umask has applied to the new directory
 }
 
-// setDirMode sets the permissions of a directory of the tree, and keeps an inherited setgid bit.
-func (r *treeRestore) setDirMode(name string, perm fs.FileMode) error {
+// setDirMode sets the mode of a directory of the tree, and keeps an inherited setgid bit.
+func (r *treeRestore) setDirMode(name string, mode fs.FileMode) error {
 	dir, err := r.dir.Root.OpenFile(path.Join(r.dir.Path, name), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	info, err := dir.Stat()
-	if err == nil && info.Mode().Perm() != perm {
-		err = r.dir.Root.SetPermissions(dir, perm|info.Mode()&fs.ModeSetgid)
+	if err == nil && info.Mode() != mode|info.Mode()&fs.ModeSetgid {
+		err = r.dir.Root.SetPermissions(dir, mode|info.Mode()&fs.ModeSetgid)
 	}
 	return errors.Join(err, dir.Close())
 }
