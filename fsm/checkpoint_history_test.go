@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -17,12 +18,12 @@ import (
 // have the hash that applyByScan computes. The invariants compare the job's saved step with a scan of the
 // records, and the indexes with rebuilt ones.
 func TestIndexedCheckpointsMatchScans(t *testing.T) {
-	seeds := uint64(600)
+	seeds := 2 * flag.Lookup("rapid.checks").Value.(flag.Getter).Get().(int) // `make properties` raises the number
 	if testing.Short() {
-		seeds = 100
+		seeds /= 2
 	}
 	covered := map[string]bool{}
-	for seed := range seeds {
+	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			h := newGangHistory(t, seed, covered)
 			for range 12 {
