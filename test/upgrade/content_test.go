@@ -174,12 +174,17 @@ type oldContent struct {
 }
 
 // TestContentOfOldReleaseIsPulledAndUsed reads the directories that a release stored by each route. The tasks run on
-// a node that has joined after the upgrade.
+// a node that has joined after the upgrade. Each release needs up to a minute, so only `make e2e-stored-content` reads
+// those before the latest.
 func TestContentOfOldReleaseIsPulledAndUsed(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the test starts clusters")
 	}
-	for _, r := range releases.All() {
+	tested := releases.All()
+	if os.Getenv("LLMOS_TEST_ALL_RELEASES") == "" {
+		tested = tested[len(tested)-1:]
+	}
+	for _, r := range tested {
 		if r.StateVersion >= firstVersionWithContentArchive {
 			t.Run(r.Commit, func(t *testing.T) { checkOldContent(t, r) })
 		}
@@ -257,7 +262,7 @@ func (o *oldContent) checkTask(dir, script string, args ...string) {
 func (o *oldContent) checkCopy(subject, script string) {
 	o.t.Helper()
 	got := o.list(o.copy)
-	o.compare(subject, got, o.listScript(script).AsInput(got, false))
+	o.compare(subject, got, o.listScript(script).AsInput(got))
 	o.Must(dirgen.Remove(o.copy))
 }
 

@@ -126,14 +126,19 @@ func (c *Content) setModified(file int, modified time.Time) {
 
 // tryHardLink stages entry i as a read-only hard link to the store's file and reports success. All
 // links to a file share one mode, so linking fails if other content has already staged the file
-// with a different mode. The first link also sets the time, so a small file with another time is copied.
+// with a different mode. The first link also sets the time. A small file is copied if a link would give it
+// another time, or read permissions that it lacks.
 func (o *Stager) tryHardLink(i int, dst string, modified time.Time) bool {
 	c := o.content
 	info, err := c.root.Stat(dataFileName(i))
 	if err != nil {
 		return false
 	}
-	mode := 0o444 | o.content.manifest.Entries[i].Mode&0o111
+	saved := c.manifest.Entries[i].Mode
+	mode := 0o444 | saved&0o111
+	if mode&^saved != 0 && info.Size() < MaxSize {
+		return false
+	}
 	if uid, ok := fileOwner(info); !ok || uid == o.UID && o.Access != Protected || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
 		return false
 	}

@@ -3,6 +3,7 @@ package dirtree
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -81,18 +82,21 @@ func TestTaskCannotModifyStoreThroughHardLinks(t *testing.T) {
 	}
 }
 
-// A link to a file of the store is readable by all, so only the task's user may enter its directory.
-func TestHardLinkedPrivateFileStaysPrivate(t *testing.T) {
+// A link to a file of the store is readable by all, so only the task's user may enter its directory. A small file
+// is copied instead, because programs such as ssh reject a key that others can read.
+func TestStagedPrivateFileStaysPrivate(t *testing.T) {
 	requireRoot(t)
-	key := createTree(t, map[string]string{"key": "secret"}) + "/key"
-	mustSucceed(t, os.Chmod(key, 0o600))
-	s := openStore(t, t.TempDir())
-	d := save(t, s, list(t, key), SaveOptions{}).Manifest().Digest()
-	dir := t.TempDir() + "/resume"
-	_, err := Stage(t.Context(), s, d, dir, StageOptions{UID: nobody, GID: nobody, Access: chunk.ReadOnly})
-	mustSucceed(t, err)
-	if mode := stat(t, dir).Mode().Perm(); mode != 0o700 {
-		t.Errorf("the staged directory has mode %v, want 0700", mode)
+	for size, want := range map[int][2]fs.FileMode{largeFileBytes: {0o700, 0o444}, largeFileBytes - 1: {0o755, 0o600}} {
+		key := createTree(t, map[string]string{"key": strings.Repeat("s", size)}) + "/key"
+		mustSucceed(t, os.Chmod(key, 0o600))
+		s := openStore(t, t.TempDir())
+		d := save(t, s, list(t, key), SaveOptions{}).Manifest().Digest()
+		dir := t.TempDir() + "/resume"
+		staged, err := Stage(t.Context(), s, d, dir, StageOptions{UID: nobody, GID: nobody, Access: chunk.ReadOnly})
+		mustSucceed(t, err)
+		if got := [2]fs.FileMode{stat(t, dir).Mode().Perm(), stat(t, staged).Mode().Perm()}; got != want {
+			t.Errorf("with %d bytes, the directory and the file have the modes %v, want %v", size, got, want)
+		}
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
@@ -168,7 +167,7 @@ func (r *roundTrip) checkInput(version int, want dirgen.Listing, node int, sourc
 	r.T.Helper()
 	r.run(node, "step list $LLMOS_INPUTS/in input", "--input", "in="+source)
 	got := r.noted("input")
-	r.check("the input", version, got, want.AsInput(got, !strings.HasPrefix(source, "checkpoint://")))
+	r.check("the input", version, got, want.AsInput(got))
 }
 
 func (r *roundTrip) testPush() {
@@ -257,7 +256,7 @@ func (r *roundTrip) testCheckpoint() {
 		job = r.run(version, list+script, "--checkpoint-path", "out", "--resume", job)
 		r.check("the restored directory", version, r.noted("restored"), want)
 		got := r.noted("resume")
-		r.check("$LLMOS_RESUME", version, got, want.AsInput(got, true))
+		r.check("$LLMOS_RESUME", version, got, want.AsInput(got))
 		return job
 	}
 

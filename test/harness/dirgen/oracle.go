@@ -39,8 +39,7 @@ type Rules struct {
 	OmitsDanglingOuterLinks bool
 	// WorkDir, if set, is a task's working directory. A link to a file elsewhere in WorkDir becomes a copy.
 	WorkDir string
-	// CheckpointDir, if set, contains the directory. An absolute link into CheckpointDir becomes relative, and
-	// directories lose their setgid and sticky bits.
+	// CheckpointDir, if set, contains the directory. An absolute link into CheckpointDir becomes relative.
 	CheckpointDir string
 }
 
@@ -87,9 +86,6 @@ func (r *reader) addTree(top, topName string) error {
 			return err
 		case info.Mode()&fs.ModeSymlink != 0:
 			return r.addLink(top, path, name)
-		case info.IsDir() && r.CheckpointDir != "":
-			r.listing[name] = Entry{Mode: info.Mode() &^ (fs.ModeSetgid | fs.ModeSticky)}
-			return nil
 		case !info.Mode().IsRegular():
 			r.listing[name] = Entry{Mode: info.Mode()}
 			return nil
@@ -162,13 +158,12 @@ func hashFile(path string) (sum [sha256.Size]byte, err error) {
 }
 
 // AsInput returns the listing that an input must have, for a comparison with got. Each entry of an input can be
-// read-only. A file outside the packs can be a link to a node's stored copy, which has all read permissions. A
-// checkpoint, and a small directory of an earlier release, have no packs.
-func (l Listing) AsInput(got Listing, hasPacks bool) Listing {
+// read-only. A large file can be a link to a node's stored copy, which has all read permissions.
+func (l Listing) AsInput(got Listing) Listing {
 	want := Listing{}
 	for name, e := range l {
 		readOnly := e.Mode &^ 0o222
-		if mode := got[name].Mode; mode == readOnly || mode == readOnly|0o444 && (!hasPacks || e.Size >= largeFileBytes) {
+		if mode := got[name].Mode; mode == readOnly || mode == readOnly|0o444 && e.Size >= largeFileBytes {
 			e.Mode = mode
 		}
 		want[name] = e
