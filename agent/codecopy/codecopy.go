@@ -5,7 +5,6 @@ package codecopy
 
 import (
 	"context"
-	"encoding/gob"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,7 +20,7 @@ import (
 	"llmos/agent/ondemand"
 )
 
-// Install moves the staged file, or the entries of the staged directory, into the working directory
+// Install moves the entries of the staged directory into the working directory
 // of the task in taskDir. The task must not have started. An existing entry, such as the link to an
 // in-memory checkpoint directory, takes precedence.
 func Install(taskDir, staged string, hasCheckpointDir bool) error {
@@ -29,18 +28,15 @@ func Install(taskDir, staged string, hasCheckpointDir bool) error {
 	if err := os.Mkdir(home, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	from, names := filepath.Dir(staged), []string{filepath.Base(staged)}
-	if entries, err := os.ReadDir(staged); err == nil {
-		from, names = staged, nil
-		for _, e := range entries {
-			names = append(names, e.Name())
-		}
+	entries, err := os.ReadDir(staged)
+	if err != nil {
+		return err
 	}
-	for _, name := range names {
-		if _, err := os.Lstat(filepath.Join(home, name)); err == nil {
+	for _, e := range entries {
+		if _, err := os.Lstat(filepath.Join(home, e.Name())); err == nil {
 			continue
 		}
-		if err := os.Rename(filepath.Join(from, name), filepath.Join(home, name)); err != nil {
+		if err := os.Rename(filepath.Join(staged, e.Name()), filepath.Join(home, e.Name())); err != nil {
 			return err
 		}
 	}
@@ -64,20 +60,18 @@ var cleaning sync.Mutex
 // the task created or changed, and retains the directory if any file is left. It does nothing for a
 // directory that is not tracked, or when it is called again. After an error, the directory is retained.
 func KeepWrittenFiles(taskDir string) error {
-	indexPath := filepath.Join(taskDir, indexFile)
-	if _, err := os.Stat(indexPath); err != nil {
+	if !IsTracked(taskDir) {
 		return nil
 	}
 	cleaning.Lock()
 	defer cleaning.Unlock()
-	f, err := os.Open(indexPath)
-	if err != nil {
+	x, err := readIndex(taskDir)
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil // a concurrent call has finished
 	}
-	defer f.Close()
-	c := cleaner{keepAll: exec.IsWorkdirRetained(taskDir)}
+	c := cleaner{index: x, keepAll: exec.IsWorkdirRetained(taskDir)}
 	kept := true
-	if err = errors.Join(gob.NewDecoder(f).Decode(&c.index), procfs.CheckNoMountsUnder(taskDir)); err == nil {
+	if err = errors.Join(err, procfs.CheckNoMountsUnder(taskDir)); err == nil {
 		if c.root, err = openFinishedHome(taskDir); err == nil {
 			c.recycler = newRecycler(taskDir, &c.index)
 			kept, err = c.cleanDir(".", maxDepth)
@@ -88,7 +82,7 @@ func KeepWrittenFiles(taskDir string) error {
 	if kept || err != nil {
 		err = errors.Join(err, exec.RetainWrittenFiles(taskDir, c.index.Scratch))
 	}
-	if err = errors.Join(err, os.Remove(indexPath)); err != nil {
+	if err = errors.Join(err, os.Remove(filepath.Join(taskDir, indexFile))); err != nil {
 		return fmt.Errorf("cannot separate the task's files from its code: %w", err)
 	}
 	return nil

@@ -1,9 +1,7 @@
 package codecopy
 
 import (
-	"bytes"
 	"context"
-	"encoding/gob"
 	"errors"
 	"io/fs"
 	"os"
@@ -15,9 +13,9 @@ import (
 	"unicode/utf8"
 
 	"llmos/agent/ondemand"
+	"llmos/agent/recordfile"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
-	"llmos/proto/util/atomicfile"
 	"llmos/transport/dirtree"
 )
 
@@ -102,27 +100,12 @@ func containsSorted(names []string, name string) bool {
 }
 
 func readIndex(taskDir string) (x index, err error) {
-	err = readGob(filepath.Join(taskDir, indexFile), &x)
+	err = recordfile.ReadGob(filepath.Join(taskDir, indexFile), &x)
 	return x, err
 }
 
-func writeIndex(taskDir string, x index) error { return writeGob(filepath.Join(taskDir, indexFile), x) }
-
-func readGob(name string, value any) error {
-	f, err := os.Open(name)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return gob.NewDecoder(f).Decode(value)
-}
-
-func writeGob(name string, value any) error {
-	var encoded bytes.Buffer
-	if err := gob.NewEncoder(&encoded).Encode(value); err != nil {
-		return err
-	}
-	return atomicfile.WriteUnsynced(name, encoded.Bytes(), 0o600)
+func writeIndex(taskDir string, x index) error {
+	return recordfile.WriteGob(filepath.Join(taskDir, indexFile), x)
 }
 
 // MarkInteractive records that the working directory of a shell or notebook is complete. Hidden

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/recordfile"
 	"llmos/transport/dirtree"
 )
 
@@ -50,7 +51,7 @@ func RecycledCodeLink(taskDir string) string { return filepath.Join(taskDir, rec
 // will have the files of tree. The result implements dirtree.ExtractOptions.IsCurrent for dest.
 func TakeRecycledCode(recycled, dest string, tree *dirtree.Tree) (isCurrent func(*dirtree.Entry) bool, err error) {
 	var offered stagedFiles
-	err = readGob(filepath.Join(recycled, recycledOfferedName), &offered)
+	err = recordfile.ReadGob(filepath.Join(recycled, recycledOfferedName), &offered)
 	if err != nil || os.Rename(filepath.Join(recycled, recycledRootName), dest) != nil {
 		offered = nil
 	}
@@ -75,7 +76,7 @@ func TakeRecycledCode(recycled, dest string, tree *dirtree.Tree) (isCurrent func
 		old.ModifiedNS = e.Modified
 		return isOffered && old == staged[e.Path]
 	}
-	return isCurrent, writeGob(filepath.Join(recycled, recycledStagedName), staged)
+	return isCurrent, recordfile.WriteGob(filepath.Join(recycled, recycledStagedName), staged)
 }
 
 func changeTimeOf(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctim.Nano() }
@@ -108,7 +109,7 @@ type recycler struct {
 func newRecycler(taskDir string, x *index) *recycler {
 	r := &recycler{index: x, offered: stagedFiles{}}
 	if r.dir, r.err = os.Readlink(RecycledCodeLink(taskDir)); r.err == nil {
-		r.err = readGob(filepath.Join(r.dir, recycledStagedName), &r.staged)
+		r.err = recordfile.ReadGob(filepath.Join(r.dir, recycledStagedName), &r.staged)
 	}
 	return r
 }
@@ -132,7 +133,7 @@ func (r *recycler) take(from *os.File, name string) bool {
 
 // finish offers the files to the next task. After an error, the next task copies its code.
 func (r *recycler) finish(taskDir string) {
-	if r.err == nil && len(r.offered) > 0 && writeGob(filepath.Join(r.dir, recycledOfferedName), r.offered) == nil {
+	if r.err == nil && len(r.offered) > 0 && recordfile.WriteGob(filepath.Join(r.dir, recycledOfferedName), r.offered) == nil {
 		_ = os.Rename(filepath.Join(r.dir, recycledPartialName), filepath.Join(r.dir, recycledRootName))
 	}
 	_ = os.Remove(RecycledCodeLink(taskDir))

@@ -18,6 +18,7 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
+	"llmos/agent/recordfile"
 	"llmos/proto/util/keylock"
 	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
@@ -145,8 +146,7 @@ func createCopy(dir string, create func(root string) (copyRecord, error)) error 
 
 // readCopyRecord returns a record without a boot ID if dir has no valid record.
 func readCopyRecord(dir string) (record copyRecord) {
-	data, _ := os.ReadFile(filepath.Join(dir, copyRecordName))
-	_ = json.Unmarshal(data, &record)
+	_ = recordfile.ReadJSON(filepath.Join(dir, copyRecordName), &record)
 	return record
 }
 

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"llmos/agent/recordfile"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/removeall"
 	"llmos/transport/chunk"
@@ -124,7 +125,7 @@ func (d *directory) addToStore(ctx context.Context, store *chunk.Store, copyPiec
 	}
 	defer os.RemoveAll(scratch)
 	var old stamps
-	if readJSON(filepath.Join(d.path, stampsFile), &old) != nil {
+	if recordfile.ReadJSON(filepath.Join(d.path, stampsFile), &old) != nil {
 		old = stamps{}
 	}
 	c := newCapture(d, store, old)
@@ -140,7 +141,7 @@ func (d *directory) addToStore(ctx context.Context, store *chunk.Store, copyPiec
 	if bytes.Equal(old.Digest, files.Digest) && maps.Equal(old.Pieces, files.Pieces) {
 		return files, nil
 	}
-	if err := writeJSON(filepath.Join(d.path, stampsFile), files.stamps); err != nil {
+	if err := recordfile.WriteJSON(filepath.Join(d.path, stampsFile), files.stamps); err != nil {
 		store.Unpin(manifest.Digest())
 		return nil, err
 	}
@@ -187,5 +188,5 @@ func (d *directory) extract(ctx context.Context, c *chunk.Content, uid, gid int)
 		pieces[p.Name] = stampText(p.Entries, time.Now())
 	}
 	digest := c.Manifest().Digest()
-	return writeJSON(filepath.Join(d.path, stampsFile), stamps{Digest: digest[:], Pieces: pieces})
+	return recordfile.WriteJSON(filepath.Join(d.path, stampsFile), stamps{Digest: digest[:], Pieces: pieces})
 }

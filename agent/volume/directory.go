@@ -1,7 +1,6 @@
 package volume
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,6 +12,7 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/exec/procfs"
+	"llmos/agent/recordfile"
 	"llmos/agent/taskenv"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/atomicfile"
@@ -49,33 +49,17 @@ func readDirectory(path string) (*directory, error) {
 		return nil, nil
 	}
 	d := &directory{path: path, record: &Record{}}
-	if err := readJSON(filepath.Join(path, recordFile), d.record); err != nil {
+	if err := recordfile.ReadJSON(filepath.Join(path, recordFile), d.record); err != nil {
 		return nil, fmt.Errorf("cannot read the record of the volume's directory %s: %w", path, err)
 	}
 	return d, nil
-}
-
-func readJSON(path string, value any) error {
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(data, value)
-}
-
-func writeJSON(path string, value any) error {
-	data, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
-	return atomicfile.Write(path, data, 0o600)
 }
 
 // update writes a changed copy of the record to the disk.
 func (d *directory) update(change func(*Record)) error {
 	next := *d.record
 	change(&next)
-	if err := writeJSON(filepath.Join(d.path, recordFile), &next); err != nil {
+	if err := recordfile.WriteJSON(filepath.Join(d.path, recordFile), &next); err != nil {
 		return err
 	}
 	d.record = &next

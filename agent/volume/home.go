@@ -14,6 +14,7 @@ import (
 
 	"llmos/agent/envbuild"
 	"llmos/agent/exec"
+	"llmos/agent/recordfile"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -145,7 +146,7 @@ func (h home) install(ctx context.Context, a *pb.Assignment, workdir string) err
 	if err := d.sync(); err != nil {
 		return err
 	}
-	return writeJSON(filepath.Join(h.root, installedFile), envbuild.Location{Root: h.environmentPath, Workdir: workdir})
+	return recordfile.WriteJSON(filepath.Join(h.root, installedFile), envbuild.Location{Root: h.environmentPath, Workdir: workdir})
 }
 
 // moveEnvironment adjusts the environment if the previous task has seen it at another path.
@@ -155,7 +156,7 @@ func (h home) moveEnvironment(workdir string) error {
 	if info, err := os.Lstat(record); err != nil || !info.Mode().IsRegular() || info.Size() > maxLocationBytes {
 		return fmt.Errorf("%s is not a small regular file", installedFile)
 	}
-	if err := readJSON(record, &earlier); err != nil {
+	if err := recordfile.ReadJSON(record, &earlier); err != nil {
 		return err
 	}
 	current := envbuild.Location{Root: h.environmentPath, Workdir: workdir}
@@ -165,7 +166,7 @@ func (h home) moveEnvironment(workdir string) error {
 	if err := envbuild.Move(filepath.Join(h.root, environmentDir), earlier, current, h.owner); err != nil {
 		return err
 	}
-	return writeJSON(record, current)
+	return recordfile.WriteJSON(record, current)
 }
 
 func (h home) installEnvironment(t envbuild.Task) error {

@@ -1,15 +1,13 @@
 package weights
 
 import (
-	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 
-	"llmos/proto/util/atomicfile"
-	"llmos/transport/datadir"
+	"llmos/agent/recordfile"
 )
 
 // Dir is the directory with the weights of one task. The agent owns it, so the task cannot redirect the
@@ -73,34 +71,22 @@ func (d Dir) RemoveExcept(serials ...uint64) error {
 
 // LoadState returns the state that SaveState has saved, or the zero State.
 func (d Dir) LoadState() (s State, err error) {
-	_, err = datadir.ReadJSON(filepath.Join(d.Private(), stateFile), &s)
+	_, err = recordfile.ReadOptionalJSON(filepath.Join(d.Private(), stateFile), &s)
 	return s, err
 }
 
 // SaveState saves s for the next agent process.
-func (d Dir) SaveState(s State) error { return d.save(stateFile, s) }
+func (d Dir) SaveState(s State) error {
+	return recordfile.WriteJSON(filepath.Join(d.Private(), stateFile), s)
+}
 
 // LoadShapes returns the tensors of the version with which the task has started.
 func (d Dir) LoadShapes() (s Shapes, err error) {
-	// The file can be too large for datadir.ReadJSON. The limits of ReadShapes bound its size.
-	data, err := os.ReadFile(filepath.Join(d.Private(), shapesFile))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	err = json.Unmarshal(data, &s)
+	_, err = recordfile.ReadOptionalJSON(filepath.Join(d.Private(), shapesFile), &s) // the limits of ReadShapes bound the size
 	return s, err
 }
 
 // SaveShapes saves the result of LoadShapes.
-func (d Dir) SaveShapes(s Shapes) error { return d.save(shapesFile, s) }
-
-func (d Dir) save(name string, value any) error {
-	data, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
-	return atomicfile.Write(filepath.Join(d.Private(), name), data, 0o600)
+func (d Dir) SaveShapes(s Shapes) error {
+	return recordfile.WriteJSON(filepath.Join(d.Private(), shapesFile), s)
 }

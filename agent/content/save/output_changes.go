@@ -10,6 +10,7 @@ import (
 
 	"llmos/agent/content/taskdir"
 	"llmos/agent/exec"
+	"llmos/agent/recordfile"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/dirtree"
@@ -52,7 +53,7 @@ func (res *Results) RecordInitialFiles(ctx context.Context, a *pb.Assignment) er
 		if err != nil || len(stamps) == 0 { // without a record, all files count as changed
 			continue
 		}
-		if err := writeRecord(res.initialFilesPath(a, out), stamps); err != nil {
+		if err := recordfile.WriteJSON(res.initialFilesPath(a, out), stamps); err != nil {
 			return err
 		}
 	}
@@ -86,7 +87,7 @@ func (res *Results) initialFilesPath(a *pb.Assignment, out *pb.OutputSpec) strin
 // findUnchangedFiles returns the initial files and directories of an output in which nothing has been written.
 func (res *Results) findUnchangedFiles(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec) (fileStamps, error) {
 	var initial fileStamps
-	if found, err := readRecord(res.initialFilesPath(a, out), &initial); !found {
+	if found, err := recordfile.ReadOptionalJSON(res.initialFilesPath(a, out), &initial); !found {
 		return nil, err
 	}
 	now, err := res.stampOutput(ctx, a, out)

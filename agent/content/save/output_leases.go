@@ -8,6 +8,7 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/outputlease"
+	"llmos/agent/recordfile"
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
@@ -67,7 +68,7 @@ func (l *OutputLeases) Acquire(ctx context.Context, reportWaiting func(string)) 
 		held[i] = *lease
 		go l.hold(*lease)
 	}
-	return writeRecord(l.results.leaseListPath(a), held)
+	return recordfile.WriteJSON(l.results.leaseListPath(a), held)
 }
 
 // leaseHolder identifies a job. Clusters that share a file system can have the same job IDs.
@@ -177,6 +178,6 @@ func (res *Results) leaseListPath(a *pb.Assignment) string {
 
 // readLeaseList returns the task's leases by the index of the output.
 func (res *Results) readLeaseList(a *pb.Assignment) (held map[int]outputlease.Lease, err error) {
-	_, err = readRecord(res.leaseListPath(a), &held)
+	_, err = recordfile.ReadOptionalJSON(res.leaseListPath(a), &held)
 	return held, err
 }

@@ -1,9 +1,7 @@
 package save
 
 import (
-	"bytes"
 	"context"
-	"encoding/gob"
 	"errors"
 	"io/fs"
 	"maps"
@@ -14,7 +12,7 @@ import (
 	"llmos/agent/codecopy"
 	"llmos/agent/content"
 	"llmos/agent/exec"
-	"llmos/proto/util/atomicfile"
+	"llmos/agent/recordfile"
 )
 
 // This file keeps the saves of an ended task while only a partial step includes them. A rank often ends
@@ -29,11 +27,7 @@ type pendingSaves struct {
 
 // addPending records the saves to delete from the task directory dir once their step is usable.
 func (res *Results) addPending(dir string, saves pendingSaves) error {
-	var encoded bytes.Buffer
-	if err := gob.NewEncoder(&encoded).Encode(saves); err != nil {
-		return err
-	}
-	if err := atomicfile.WriteUnsynced(filepath.Join(dir, exec.PendingSavesFile), encoded.Bytes(), 0o600); err != nil {
+	if err := recordfile.WriteGob(filepath.Join(dir, exec.PendingSavesFile), saves); err != nil {
 		return err
 	}
 	res.trackPending(dir, saves)
@@ -53,11 +47,7 @@ func (res *Results) trackPending(dir string, saves pendingSaves) {
 }
 
 func readPending(dir string) (saves pendingSaves, err error) {
-	encoded, err := os.ReadFile(filepath.Join(dir, exec.PendingSavesFile))
-	if err != nil {
-		return saves, err
-	}
-	err = gob.NewDecoder(bytes.NewReader(encoded)).Decode(&saves)
+	err = recordfile.ReadGob(filepath.Join(dir, exec.PendingSavesFile), &saves)
 	return saves, err
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"llmos/agent/exec"
 	"llmos/agent/outputlease"
+	"llmos/agent/recordfile"
 	"llmos/agent/taskenv"
 	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
@@ -111,7 +112,7 @@ func (res *Results) recordOutput(ctx context.Context, a *pb.Assignment, root *ta
 			return nil
 		}
 	}
-	if err := writeRecord(recordPath, earlierFiles{OfOthers: history.filesOfOthers(), Lost: history.lostFilesOfWriter()}); err != nil {
+	if err := recordfile.WriteJSON(recordPath, earlierFiles{OfOthers: history.filesOfOthers(), Lost: history.lostFilesOfWriter()}); err != nil {
 		return err
 	}
 	if len(scan.files) > 0 && !scan.hasFineTimes { // a write within the same second would be invisible
@@ -174,7 +175,7 @@ func (res *Results) selectOmittedFiles(ctx context.Context, a *pb.Assignment, i 
 func (res *Results) findEarlierFiles(ctx context.Context, a *pb.Assignment, i int, root *taskfs.Dir, output string) (map[string]bool, error) {
 	none := map[string]bool{}
 	var earlier earlierFiles
-	if found, err := readRecord(res.earlierFilesPath(a, i), &earlier); !found {
+	if found, err := recordfile.ReadOptionalJSON(res.earlierFilesPath(a, i), &earlier); !found {
 		return none, err
 	}
 	storesAll := a.GetArrayCount() == 0
