@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"llmos/agent/recordfile"
 	"llmos/transport/dirtree"
 )
 
@@ -72,34 +73,23 @@ func TrackChanges(taskDir string, t Task, at string) error {
 		return err
 	}
 	if t.Writable == t.Base {
-		if b.Files, err = listFiles(root); err != nil {
+		l, err := dirtree.Walk(context.Background(), root, ".", "", dirtree.WalkOptions{})
+		if err != nil {
 			return err
+		}
+		b.Files = map[string]entryState{}
+		for _, e := range l.Entries {
+			b.Files[e.Path] = stateOfEntry(e)
 		}
 	}
 	return writeJSON(filepath.Join(taskDir, baselineFile), b)
 }
 
-func listFiles(root *os.Root) (map[string]entryState, error) {
-	l, err := dirtree.Walk(context.Background(), root, ".", "", dirtree.WalkOptions{})
-	if err != nil {
-		return nil, err
-	}
-	files := map[string]entryState{}
-	for _, e := range l.Entries {
-		files[e.Path] = stateOfEntry(e)
-	}
-	return files, nil
-}
-
 // openBaseline returns nil if TrackChanges was not called for the task. Otherwise, the caller must close
 // the directory that receives the task's changes.
 func openBaseline(taskDir string) (*baseline, *os.Root, error) {
-	data, err := os.ReadFile(filepath.Join(taskDir, baselineFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, nil
-	}
 	b := &baseline{}
-	if err := errors.Join(err, json.Unmarshal(data, b)); err != nil {
+	if found, err := recordfile.ReadOptionalJSON(filepath.Join(taskDir, baselineFile), b); !found {
 		return nil, nil, err
 	}
 	top, err := os.OpenRoot(taskDir)

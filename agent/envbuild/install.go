@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"llmos/proto/taskconventions"
+	"llmos/transport/dirtree"
 )
 
 // This file connects a stored environment to a task. It runs in the agent, on files that a user wrote.
@@ -55,6 +56,13 @@ func (o Owner) chown(root *os.Root, name string) error {
 		return nil
 	}
 	return root.Lchown(name, o.UID, o.GID)
+}
+
+func (o Owner) symlink(root *os.Root, target, name string) error {
+	if err := root.Symlink(target, name); err != nil {
+		return err
+	}
+	return o.chown(root, name)
 }
 
 // mkdirAll creates the missing directories of a path.
@@ -136,37 +144,23 @@ func copyGenerated(base *os.Root, from, skip, dir string, owner Owner) error {
 		return err
 	}
 	defer to.Close()
-	err = fs.WalkDir(base.FS(), from, func(source string, d fs.DirEntry, err error) error {
-		name := path.Clean("." + strings.TrimPrefix(source, from))
-		existing, _ := to.Lstat(name)
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && (name == skip || existing != nil && !existing.IsDir()):
-			return fs.SkipDir
-		case d.IsDir():
-			return owner.mkdirAll(to, name)
-		case existing != nil && (existing.IsDir() || to.Remove(name) != nil):
+	isSkipped := func(e *dirtree.ListedEntry) bool {
+		existing, err := to.Lstat(e.Path)
+		return e.Mode.IsDir() && (e.Path == skip || err == nil && !existing.IsDir())
+	}
+	err = walk(base, from, isSkipped, func(e *dirtree.ListedEntry) error {
+		switch existing, _ := to.Lstat(e.Path); {
+		case e.Mode.IsDir():
+			return owner.mkdirAll(to, e.Path)
+		case existing != nil && (existing.IsDir() || to.Remove(e.Path) != nil):
 			return nil
-		case d.Type() == fs.ModeSymlink:
-			target, err := base.Readlink(source)
-			if err != nil {
-				return err
-			}
-			if err := to.Symlink(target, name); err != nil {
-				return err
-			}
-			return owner.chown(to, name)
+		case e.IsSymlink():
+			return owner.symlink(to, e.Link, e.Path)
 		}
-		in, err := base.Open(source)
-		if err != nil {
+		if err := copyFile(base.Open, e.SourcePath(), to.OpenFile, e.Path); err != nil {
 			return err
 		}
-		defer in.Close()
-		if err := copyFile(in, name, to.OpenFile); err != nil {
-			return err
-		}
-		return owner.chown(to, name)
+		return owner.chown(to, e.Path)
 	})
 	if err != nil {
 		return fmt.Errorf("cannot copy the files that the build has generated: %w", err)

@@ -1,12 +1,12 @@
 package envbuild
 
 import (
-	"bytes"
 	"errors"
-	"io"
 	"io/fs"
 	"os"
 	"strings"
+
+	"llmos/transport/dirtree"
 )
 
 // This file adjusts an environment that a task has already used to a new location.
@@ -35,47 +35,20 @@ func Move(dir string, from, to Location, owner Owner) error {
 	}
 	defer root.Close()
 	replacer := strings.NewReplacer(from.Root, to.Root, from.Workdir, to.Workdir)
-	return fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case d.Type() == fs.ModeSymlink:
-			return moveLink(root, name, replacer, owner)
-		case !d.Type().IsRegular() || !isSmallTextFile(root, name):
+	return walk(root, ".", nil, func(e *dirtree.ListedEntry) error {
+		if target := replacer.Replace(e.Link); target != e.Link {
+			if err := root.Remove(e.Path); err != nil {
+				return err
+			}
+			return owner.symlink(root, target, e.Path)
+		}
+		if !e.Mode.IsRegular() {
 			return nil
 		}
-		data, mode, err := readLimited(root, name)
-		if err != nil {
+		text, err := readText(root.Open, e.Path)
+		if err != nil && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
-		return owner.replaceText(root, name, data, mode, replacer)
+		return owner.replaceText(root, e.Path, text, e.Mode, replacer)
 	})
-}
-
-func isSmallTextFile(root *os.Root, name string) bool {
-	f, err := root.Open(name)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	info, err := f.Stat()
-	if err != nil || info.Size() > maxTextFileBytes {
-		return false
-	}
-	start, err := io.ReadAll(io.LimitReader(f, binaryProbeBytes))
-	return err == nil && bytes.IndexByte(start, 0) < 0
-}
-
-func moveLink(root *os.Root, name string, replacer *strings.Replacer, owner Owner) error {
-	target, err := root.Readlink(name)
-	if err != nil || replacer.Replace(target) == target {
-		return err
-	}
-	if err := root.Remove(name); err != nil {
-		return err
-	}
-	if err := root.Symlink(replacer.Replace(target), name); err != nil {
-		return err
-	}
-	return owner.chown(root, name)
 }

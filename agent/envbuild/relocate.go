@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"llmos/transport/dirtree"
 )
 
 // relocationFile is the file in an environment that lists what Relocate has to do. Stored
@@ -40,25 +42,19 @@ func prepareRelocation(root string, l layout) (files, size int64, err error) {
 	if l.Subdir == "" {
 		r.Links[l.SourceDir] = r.Workdir
 	}
-	err = fs.WalkDir(os.DirFS(root), ".", func(name string, d fs.DirEntry, err error) error {
-		path := filepath.Join(root, name)
+	err = walk(dirtree.Local(root), ".", nil, func(e *dirtree.ListedEntry) error {
 		switch {
-		case err != nil, d.IsDir():
-			return err
-		case d.Type() == fs.ModeSymlink:
-			if r.Links[name], err = os.Readlink(path); err != nil {
-				return err
-			}
-			return os.Remove(path)
-		case !d.Type().IsRegular():
-			return os.Remove(path)
+		case e.Mode.IsDir():
+			return nil
+		case e.IsSymlink():
+			r.Links[e.Path] = e.Link
+			return os.Remove(e.DiskPath())
 		}
-		if info, err := d.Info(); err == nil {
-			files, size = files+1, size+info.Size()
-		}
-		found, err := isTextContaining(path, root)
-		if found {
-			r.Files = append(r.Files, name)
+		files++
+		size += e.Size
+		text, err := readText(os.Open, e.DiskPath())
+		if bytes.Contains(text, []byte(root)) {
+			r.Files = append(r.Files, e.Path)
 		}
 		return err
 	})
@@ -68,19 +64,21 @@ func prepareRelocation(root string, l layout) (files, size int64, err error) {
 	return files, size, writeJSON(filepath.Join(root, relocationFile), r)
 }
 
-// isTextContaining reports whether the file at path is a text file that contains text.
-func isTextContaining(path, text string) (bool, error) {
-	f, err := os.Open(path)
+// readText returns the content of a text file of at most maxTextFileBytes, and nil for another regular file.
+func readText(open func(string) (*os.File, error), name string) ([]byte, error) {
+	f, err := open(name)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer f.Close()
+	if info, err := f.Stat(); err != nil || info.Size() > maxTextFileBytes {
+		return nil, err
+	}
 	start, err := io.ReadAll(io.LimitReader(f, binaryProbeBytes))
 	if err != nil || bytes.IndexByte(start, 0) >= 0 {
-		return false, err
+		return nil, err
 	}
-	all, err := io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(start), f), maxTextFileBytes+1))
-	return len(all) <= maxTextFileBytes && bytes.Contains(all, []byte(text)), err
+	return io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(start), f), maxTextFileBytes))
 }
 
 // Relocate prepares the copy of an environment in dir for tasks that see the copy at the path at. No
@@ -119,10 +117,7 @@ func Relocate(dir, at string, owner Owner) error {
 		}
 	}
 	for name, target := range r.Links {
-		if err := root.Symlink(replacer.Replace(target), name); err != nil {
-			return err
-		}
-		if err := owner.chown(root, name); err != nil {
+		if err := owner.symlink(root, replacer.Replace(target), name); err != nil {
 			return err
 		}
 	}

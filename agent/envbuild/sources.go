@@ -2,6 +2,7 @@ package envbuild
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -20,6 +21,8 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/humanize"
 	"llmos/proto/util/removeall"
+	"llmos/transport/chunk"
+	"llmos/transport/dirtree"
 )
 
 // This file manages the copy of the project from which a build installs.
@@ -72,42 +75,50 @@ func copySources(r Request, root string) (*sources, error) {
 
 // copyDir copies the directory from to the path at in the tree.
 func (s *sources) copyDir(from, at string) error {
-	return filepath.WalkDir(from, func(original string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		name := path.Join(at, "."+strings.TrimPrefix(original, from))
-		switch to := filepath.Join(s.dir, name); {
-		case original == filepath.Join(from, taskconventions.EnvironmentDir), original == filepath.Join(from, taskconventions.WheelsDir):
-			return fs.SkipDir
-		case d.IsDir():
+	isResult := func(e *dirtree.ListedEntry) bool {
+		return e.Path == taskconventions.EnvironmentDir || e.Path == taskconventions.WheelsDir
+	}
+	return walk(dirtree.Local(from), ".", isResult, func(e *dirtree.ListedEntry) error {
+		name := path.Join(at, e.Path)
+		to := filepath.Join(s.dir, name)
+		switch {
+		case e.Mode.IsDir():
 			return os.MkdirAll(to, 0o755)
-		case d.Type() == fs.ModeSymlink:
-			s.tree.Links[name], err = os.Readlink(original)
-			if err != nil {
-				return err
-			}
-			return os.Symlink(s.tree.Links[name], to)
-		case d.Type().IsRegular():
-			s.tree.Files[name] = original
-			in, err := os.Open(original)
-			if err != nil {
-				return err
-			}
-			defer in.Close()
-			return copyFile(in, to, os.OpenFile)
+		case e.IsSymlink():
+			s.tree.Links[name] = e.Link
+			return os.Symlink(e.Link, to)
 		}
-		return nil
+		s.tree.Files[name] = e.DiskPath()
+		return copyFile(os.Open, e.DiskPath(), os.OpenFile, to)
 	})
 }
 
-// copyFile copies in to the new file name, which it creates with create.
-func copyFile(in *os.File, name string, create func(string, int, fs.FileMode) (*os.File, error)) error {
+// walk calls visit for the directories, regular files and links in the directory top, parents first. skip can be nil.
+func walk(root chunk.Root, top string, skip func(*dirtree.ListedEntry) bool, visit func(*dirtree.ListedEntry) error) error {
+	l, err := dirtree.Walk(context.Background(), root, top, top, dirtree.WalkOptions{Skip: skip})
+	if err != nil {
+		return err
+	}
+	for _, e := range l.Entries {
+		if err := visit(e); err != nil {
+			return err
+		}
+	}
+	return l.CheckComplete()
+}
+
+// copyFile copies the file from to the new file to.
+func copyFile(open func(string) (*os.File, error), from string, create func(string, int, fs.FileMode) (*os.File, error), to string) error {
+	in, err := open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
 	info, err := in.Stat()
 	if err != nil {
 		return err
 	}
-	out, err := create(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm()|0o200)
+	out, err := create(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm()|0o200)
 	if err != nil {
 		return err
 	}
@@ -218,21 +229,16 @@ func (s *sources) keepGeneratedFiles(packages []string, log *buildLog) error {
 	}
 	var names []string
 	var size int64
-	err := filepath.WalkDir(s.dir, func(file string, d fs.DirEntry, err error) error {
-		name := path.Clean("." + strings.TrimPrefix(file, s.dir))
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && slices.Contains([]string{"__pycache__", ".git", ".eggs"}, d.Name()):
-			return fs.SkipDir
-		case d.IsDir(), s.tree.Has(name) && s.stateOf(name) == s.states[name], s.tree.Links[name] != "", !slices.ContainsFunc(packages, func(dir string) bool { return envspec.IsBelow(name, dir) }):
-			return nil
+	isCache := func(e *dirtree.ListedEntry) bool {
+		return e.Mode.IsDir() && slices.Contains([]string{"__pycache__", ".git", ".eggs"}, path.Base(e.Path))
+	}
+	err := walk(dirtree.Local(s.dir), ".", isCache, func(e *dirtree.ListedEntry) error {
+		isOriginal := s.tree.Has(e.Path) && s.stateOf(e.Path) == s.states[e.Path] || s.tree.Links[e.Path] != ""
+		if !e.Mode.IsDir() && !isOriginal && slices.ContainsFunc(packages, func(dir string) bool { return envspec.IsBelow(e.Path, dir) }) {
+			names = append(names, e.Path)
+			size += e.Stat.Size
 		}
-		info, err := d.Info()
-		if err == nil {
-			names, size = append(names, name), size+info.Size()
-		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return err

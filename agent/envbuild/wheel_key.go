@@ -253,8 +253,7 @@ func (s *wheelServer) digestEnvironmentFile(name string) string {
 	if !isRegularFile(file) {
 		return ""
 	}
-	if isScript, _ := isTextContaining(file, s.root); isScript { // the root's path can differ in every build
-		text, _ := os.ReadFile(file)
+	if text, _ := readText(os.Open, file); bytes.Contains(text, []byte(s.root)) { // the root's path can differ in every build
 		return envspec.Digest(bytes.ReplaceAll(text, []byte(s.root), nil))
 	}
 	return digestFile(file)

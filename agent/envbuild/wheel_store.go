@@ -2,7 +2,6 @@ package envbuild
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"llmos/agent/envspec"
+	"llmos/agent/recordfile"
 )
 
 // This file keeps built wheels. Each wheel is an entry KEY/ID, a directory with the wheel and its record.
@@ -81,11 +81,12 @@ func (s *wheelStore) restore(key string, matches func(wheelRecord) bool, dir str
 		for _, id := range ids {
 			entry := filepath.Join(key, id.Name())
 			var r wheelRecord
-			if readJSON(filepath.Join(base, entry, wheelRecordFile), &r) != nil || filepath.Base(r.Wheel) != r.Wheel || !matches(r) {
+			err := recordfile.ReadJSON(filepath.Join(base, entry, wheelRecordFile), &r)
+			if err != nil || filepath.Base(r.Wheel) != r.Wheel || !matches(r) {
 				continue
 			}
 			to := filepath.Join(dir, r.Wheel)
-			if copyPath(filepath.Join(base, entry, r.Wheel), to) == nil && digestFile(to) == r.Digest {
+			if copyFile(os.Open, filepath.Join(base, entry, r.Wheel), os.OpenFile, to) == nil && digestFile(to) == r.Digest {
 				s.markUsed(base, entry)
 				return r.Wheel
 			}
@@ -108,7 +109,8 @@ func (s *wheelStore) add(key string, r wheelRecord, file string) error {
 	}
 	defer os.RemoveAll(temporary)
 	r.Digest = digestFile(file)
-	if err := errors.Join(copyPath(file, filepath.Join(temporary, r.Wheel)), writeJSON(filepath.Join(temporary, wheelRecordFile), r)); err != nil {
+	err = copyFile(os.Open, file, os.OpenFile, filepath.Join(temporary, r.Wheel))
+	if err := errors.Join(err, writeJSON(filepath.Join(temporary, wheelRecordFile), r)); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(filepath.Join(s.node, entry)); err != nil {
@@ -126,7 +128,7 @@ func (s *wheelStore) export(dir string, now time.Time, maxBytes int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var uses []wheelUse
-	_ = readJSON(filepath.Join(s.received, wheelIndexFile), &uses) // the first build receives nothing
+	_ = recordfile.ReadJSON(filepath.Join(s.received, wheelIndexFile), &uses) // the first build receives nothing
 	uses = slices.DeleteFunc(uses, func(u wheelUse) bool {
 		return s.used[u.Entry] != "" || now.Sub(u.Day) > wheelRetention || !filepath.IsLocal(u.Entry)
 	})
@@ -165,21 +167,4 @@ func directorySize(dir string) (size int64) {
 		}
 	}
 	return size
-}
-
-func copyPath(from, to string) error {
-	in, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	return copyFile(in, to, os.OpenFile)
-}
-
-func readJSON(file string, value any) error {
-	data, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(data, value)
 }
