@@ -123,11 +123,6 @@ func (u *weightsUpdater) run(ctx context.Context) {
 			continue
 		}
 		desired := u.desired.Load()
-		if u.state.Conflicts(desired.Next.GetVersion()) {
-			u.state.Loaded = 0
-			u.report("the restored cluster does not know the weights that the task has loaded")
-			return
-		}
 		if v := desired.Target.Version; u.state.MustLoad(v) && !u.load(ctx, v) {
 			return
 		}

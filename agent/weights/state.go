@@ -1,8 +1,6 @@
 package weights
 
 import (
-	"bytes"
-
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -28,13 +26,6 @@ func (s *State) MustLoad(target *pb.WeightVersion) bool {
 // MustStage reports whether the agent must fetch and check next, which can be nil.
 func (s *State) MustStage(next *pb.WeightVersion) bool {
 	return next != nil && next.Serial != s.Staged && next.Serial != s.Failed && next.Serial != s.Loaded
-}
-
-// Conflicts reports whether v gives the loaded serial to other content. Before state version 9, a
-// restored cluster reuses serials.
-func (s *State) Conflicts(v *pb.WeightVersion) bool {
-	loaded := s.Version.GetContent()
-	return loaded != nil && v.GetSerial() == s.Loaded && !bytes.Equal(v.Content.GetManifestSha256(), loaded.ManifestSha256)
 }
 
 // FinishLoad records that the engine serves v.
