@@ -14,9 +14,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -267,32 +268,24 @@ func (r downloadRequest) downloadFiles(ctx context.Context, files []chunk.Import
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	var mu sync.Mutex
-	var next atomic.Int64
-	var workers sync.WaitGroup
-	for range min(maxConcurrentObjects, len(missing)) {
-		workers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < len(missing) && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
-				last := int64(0)
-				err := downloadFile(ctx, missing[i], func(have, _ int64) {
-					mu.Lock()
-					defer mu.Unlock()
-					downloaded += have - last
-					last = have
-					if r.onProgress != nil {
-						r.onProgress(downloaded, totalBytes)
-					}
-				})
-				if err != nil {
-					cancel(err)
-				}
+	workers, workerCtx := errgroup.WithContext(ctx)
+	workers.SetLimit(maxConcurrentObjects)
+	for i := 0; i < len(missing) && workerCtx.Err() == nil; i++ {
+		last := int64(0)
+		onProgress := func(have, _ int64) {
+			mu.Lock()
+			defer mu.Unlock()
+			downloaded += have - last
+			last = have
+			if r.onProgress != nil {
+				r.onProgress(downloaded, totalBytes)
 			}
-		})
+		}
+		workers.Go(func() error { return downloadFile(workerCtx, missing[i], onProgress) })
 	}
-	workers.Wait()
-	return context.Cause(ctx)
+	err = workers.Wait()
+	return cmp.Or(context.Cause(ctx), err)
 }
 
 func isNoSpaceError(err error) bool {

@@ -1,7 +1,9 @@
 package importer
 
 import (
-	"encoding/json"
+	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"io"
 	"strings"
@@ -12,7 +14,6 @@ import (
 const (
 	maxHubValueBytes = 1 << 20 // one entry of a listing, or one string
 	maxHubEntryBytes = 8 << 10 // the path and the checksums of a file; Linux allows paths of 4,096 bytes
-	maxHubReplyDepth = 100
 	// maxListingBytes limits the names and checksums that an import keeps from all pages of a listing.
 	maxListingBytes = 256 << 20
 )
@@ -22,7 +23,7 @@ var errInvalidReply = errors.New("invalid reply")
 
 // hubReply is the JSON body of a response.
 type hubReply struct {
-	*json.Decoder
+	*jsontext.Decoder
 	body    io.Reader
 	read    int64
 	readErr error // a failure of the connection, which a retry can fix
@@ -30,7 +31,7 @@ type hubReply struct {
 
 func newHubReply(body io.Reader) *hubReply {
 	r := &hubReply{body: body}
-	r.Decoder = json.NewDecoder(r)
+	r.Decoder = jsontext.NewDecoder(r, jsonv1.DefaultOptionsV1())
 	return r
 }
 
@@ -47,8 +48,8 @@ func (r *hubReply) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (r *hubReply) expect(want json.Delim) error {
-	if token, err := r.Token(); err != nil || token != want {
+func (r *hubReply) expect(want jsontext.Kind) error {
+	if token, err := r.ReadToken(); err != nil || token.Kind() != want {
 		return errInvalidReply
 	}
 	return nil
@@ -59,9 +60,9 @@ func (r *hubReply) forEachEntry(visit func(hubFile) error) error {
 	if err := r.expect('['); err != nil {
 		return err
 	}
-	for r.More() {
+	for r.PeekKind() != ']' {
 		var f hubFile
-		if r.Decode(&f) != nil {
+		if json.UnmarshalDecode(r.Decoder, &f) != nil {
 			return errInvalidReply
 		}
 		if err := visit(f); err != nil {
@@ -76,38 +77,19 @@ func (r *hubReply) findString(name string) (value string, err error) {
 	if err := r.expect('{'); err != nil {
 		return "", err
 	}
-	for r.More() {
-		token, err := r.Token()
-		if key, _ := token.(string); err == nil && strings.EqualFold(key, name) {
-			if r.Decode(&value) != nil {
+	for r.PeekKind() == '"' {
+		key, err := r.ReadToken()
+		if err == nil && strings.EqualFold(key.String(), name) {
+			if json.UnmarshalDecode(r.Decoder, &value) != nil {
 				break
 			}
 			return value, nil
 		}
-		if err != nil || r.skipValue() != nil {
+		if err != nil || r.SkipValue() != nil {
 			break
 		}
 	}
 	return "", errInvalidReply
-}
-
-func (r *hubReply) skipValue() error {
-	for depth := 0; depth < maxHubReplyDepth; {
-		token, err := r.Token()
-		if err != nil {
-			return err
-		}
-		switch token {
-		case json.Delim('{'), json.Delim('['):
-			depth++
-		case json.Delim('}'), json.Delim(']'):
-			depth--
-		}
-		if depth == 0 {
-			return nil
-		}
-	}
-	return errInvalidReply
 }
 
 // listingBudget counts what all pages of a listing have used.
