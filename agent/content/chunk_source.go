@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"llmos/agent/checkpoint"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -49,7 +51,7 @@ type chunkSource struct {
 	all    *chunkSources
 	digest chunk.Digest
 	// Held while the manifest or the route is requested, so that concurrent reads share the request.
-	manifestTurn, routeTurn chan struct{}
+	manifestTurn, routeTurn *semaphore.Weighted
 
 	// Guarded by chunkSources.mu:
 	holding  *pb.Holding
@@ -70,7 +72,7 @@ func (all *chunkSources) acquire(holding *pb.Holding, d chunk.Digest) (s *chunkS
 	}
 	s = all.byDigest[d]
 	if s == nil {
-		s = &chunkSource{all: all, digest: d, manifestTurn: make(chan struct{}, 1), routeTurn: make(chan struct{}, 1)}
+		s = &chunkSource{all: all, digest: d, manifestTurn: semaphore.NewWeighted(1), routeTurn: semaphore.NewWeighted(1)}
 		all.byDigest[d] = s
 	}
 	s.holding = holding
@@ -156,15 +158,6 @@ func (s *chunkSource) openLocal() *chunk.Content {
 	return other
 }
 
-func takeTurn(ctx context.Context, turn chan struct{}) (end func(), err error) {
-	select {
-	case turn <- struct{}{}:
-		return func() { <-turn }, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
 // Manifest returns the content's manifest.
 func (s *chunkSource) Manifest(ctx context.Context) (*chunk.Manifest, error) {
 	local, end := s.beginRead()
@@ -172,18 +165,17 @@ func (s *chunkSource) Manifest(ctx context.Context) (*chunk.Manifest, error) {
 	if local != nil {
 		return local.Manifest(), nil
 	}
-	endTurn, err := takeTurn(ctx, s.manifestTurn)
-	if err != nil {
+	if err := s.manifestTurn.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
-	defer endTurn()
+	defer s.manifestTurn.Release(1)
 	s.all.mu.Lock()
 	m := s.manifest
 	s.all.mu.Unlock()
 	if m != nil {
 		return m, nil
 	}
-	err = s.askHolders(ctx, nil, func(ctx context.Context, conn PeerConn) (err error) {
+	err := s.askHolders(ctx, nil, func(ctx context.Context, conn PeerConn) (err error) {
 		m, err = conn.Manifest(ctx)
 		return err
 	})
@@ -289,11 +281,10 @@ func (s *chunkSource) currentRoute(ctx context.Context, holding *pb.Holding, sta
 	if route := latest(); route != stale {
 		return route, nil
 	}
-	endTurn, err := takeTurn(ctx, s.routeTurn)
-	if err != nil {
+	if err := s.routeTurn.Acquire(ctx, 1); err != nil {
 		return stale, err
 	}
-	defer endTurn()
+	defer s.routeTurn.Release(1)
 	if route := latest(); route != stale {
 		return route, nil
 	}

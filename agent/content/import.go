@@ -15,6 +15,7 @@ import (
 	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/ctxtime"
+	"llmos/proto/util/keylock"
 	"llmos/transport/chunk"
 	"llmos/transport/clienttransfer"
 	"llmos/transport/dirtree"
@@ -26,6 +27,9 @@ const (
 	downloadProgressInterval = 500 * time.Millisecond
 	// maxImportCalls limits the calls that resolve a URL, download it or wait for a download.
 	maxImportCalls = 256
+	// sharedResultLifetime is how long later calls reuse a finished download. It covers the time until the
+	// first caller has published the content, and is much shorter than the content's pin.
+	sharedResultLifetime = uploadRetention / 6
 )
 
 // FetchContent downloads a URL into the store, so that the user can create an artifact version from
@@ -33,31 +37,28 @@ const (
 // earlier imports of the queue have stored.
 func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerStreamingServer[pb.FetchProgress]) error {
 	ctx := stream.Context()
-	if err := requireTransferServer(ctx); err != nil {
+	if err := requireServer(ctx); err != nil {
 		return err
 	}
 	defer s.imports.calls.Add(-1)
 	if s.imports.calls.Add(1) > maxImportCalls {
 		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s has reached its limit of %d concurrent imports", s.manager.site.NodeName, maxImportCalls).Hint("try again in a moment")
 	}
-	var progress atomic.Pointer[importProgress] // replaced if the call joins a shared download
-	progress.Store(&importProgress{})
-	remote, err := importer.Resolve(ctx, req, func(bytes, total int64) { progress.Load().set(bytes, total) })
+	progress := &importProgress{}
+	remote, err := importer.Resolve(ctx, req, progress.set)
 	if err != nil {
 		return err
 	}
 	if req.GetAsInput() && req.GetResolveOnly() {
 		return stream.Send(&pb.FetchProgress{BytesTotal: remote.Bytes, Source: remote.Source, GgufFile: remote.GGUFFile, HubSelection: remote.Selection})
 	}
-	var m *chunk.Manifest
 	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, req, remote) }
-	stopReports := reportProgress(stream, &progress)
+	key := "" // of a shared download
 	if req.GetAsInput() {
-		// The queue is part of the key, because another queue may lack access to the remote content.
-		m, err = s.imports.run(ctx, req.GetAsQueue()+" "+remote.Source, &progress, s.manager.Store.Has, add)
-	} else {
-		m, err = add()
+		key = req.GetAsQueue() + " " + remote.Source // another queue may lack access to the remote content
 	}
+	stopReports := s.imports.reportProgress(stream, key, progress)
+	m, err := s.imports.run(ctx, key, progress, s.manager.Store.Has, add)
 	stopReports()
 	if err != nil {
 		return err
@@ -106,13 +107,50 @@ func (p *importProgress) set(bytes, total int64) {
 	p.total.Store(total)
 }
 
-// reportProgress periodically sends the progress to stream until stop is called.
-func reportProgress(stream grpc.ServerStreamingServer[pb.FetchProgress], progress *atomic.Pointer[importProgress]) (stop func()) {
+// sharedImports makes concurrent imports with the same key share one download. The empty key shares nothing.
+type sharedImports struct {
+	calls    atomic.Int32 // number of active FetchContent calls
+	locks    keylock.Locks
+	running  sync.Map // the *importProgress of each download
+	finished sync.Map // the *chunk.Manifest of each recent download
+}
+
+// run returns the result of a current or recent download with the same key, or else calls download. If
+// the other download fails or its caller disconnects, one of the waiting calls downloads instead.
+func (s *sharedImports) run(
+	ctx context.Context, key string, own *importProgress, isStored func(chunk.Digest) bool, download func() (*chunk.Manifest, error),
+) (*chunk.Manifest, error) {
+	if key == "" {
+		return download()
+	}
+	unlock, err := s.locks.Lock(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	if m, ok := s.finished.Load(key); ok && isStored(m.(*chunk.Manifest).Digest()) {
+		return m.(*chunk.Manifest), nil
+	}
+	s.running.Store(key, own)
+	defer s.running.Delete(key)
+	m, err := download()
+	if err == nil {
+		s.finished.Store(key, m)
+		time.AfterFunc(sharedResultLifetime, func() { s.finished.CompareAndDelete(key, m) })
+	}
+	return m, err
+}
+
+// reportProgress periodically sends the progress of the shared download, or else own, until stop is called.
+func (s *sharedImports) reportProgress(stream grpc.ServerStreamingServer[pb.FetchProgress], key string, own *importProgress) (stop func()) {
 	ctx, cancel := context.WithCancel(stream.Context())
 	var sender sync.WaitGroup
 	sender.Go(func() {
 		for ctxtime.Sleep(ctx, downloadProgressInterval) == nil {
-			p := progress.Load()
+			p := own
+			if shared, ok := s.running.Load(key); ok {
+				p = shared.(*importProgress)
+			}
 			// A closed stream also cancels the download.
 			_ = stream.Send(&pb.FetchProgress{Bytes: p.bytes.Load(), BytesTotal: p.total.Load()})
 		}

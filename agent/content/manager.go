@@ -19,6 +19,7 @@ import (
 	"llmos/agent/taskenv"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/util/backoff"
+	"llmos/proto/util/ctxtime"
 	"llmos/transport"
 	"llmos/transport/chunk"
 	"llmos/transport/datadir"
@@ -204,18 +205,11 @@ func (mgr *Manager) ServePeers(ctx context.Context, l net.Listener) error {
 // runTrimLoop periodically deletes expired content, and evicts unpinned content if tasks need the
 // disk space.
 func (mgr *Manager) runTrimLoop(ctx context.Context) {
-	tick := time.NewTicker(storeTrimInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			mgr.expireQuarantine()
-			mgr.TrimSources(time.Now())
-			mgr.copies.evict(mgr.copies.idleBudget(), mgr.hasContent)
-			mgr.Store.EvictIfDiskLow()
-		}
+	for ctxtime.Sleep(ctx, storeTrimInterval) == nil {
+		mgr.expireQuarantine()
+		mgr.TrimSources(time.Now())
+		mgr.copies.evict(mgr.copies.idleBudget(), mgr.hasContent)
+		mgr.Store.EvictIfDiskLow()
 	}
 }
 

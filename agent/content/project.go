@@ -12,11 +12,9 @@ import (
 	"llmos/agent/codecopy"
 	"llmos/agent/exec"
 	"llmos/agent/taskfs"
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/removeall"
-	"llmos/transport"
 )
 
 // This file handles the code that a user uploaded with a job.
@@ -47,13 +45,6 @@ func (mgr *Manager) InstallProject(ctx context.Context, a *pb.Assignment, inputs
 		return err
 	}
 	return mgr.prepareBuild(a, spec)
-}
-
-func requireServer(ctx context.Context) error {
-	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can query the files of an agent")
-	}
-	return nil
 }
 
 // maxConcurrentProbes limits the calls that a hung network file system can block forever.

@@ -4,9 +4,7 @@ import (
 	"context"
 
 	"llmos/agent/checkpoint"
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
 )
 
 // maxListedQuarantine is the maximum number of entries in a ListQuarantine response.
@@ -98,8 +96,8 @@ func (mgr *Manager) QuarantineSummary() *pb.ContentSummary {
 
 // ListQuarantine lists the content in the node's quarantine.
 func (s *Service) ListQuarantine(ctx context.Context, _ *pb.ListQuarantineRequest) (*pb.ListQuarantineResponse, error) {
-	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can list a node's quarantine").Hint("to list quarantined content, run: llmos data quarantine")
+	if err := requireServer(ctx); err != nil {
+		return nil, err
 	}
 	out := &pb.ListQuarantineResponse{}
 	for _, r := range s.manager.quarantine.Refs() {

@@ -51,11 +51,8 @@ func writeNewFile(path string, data io.Reader, size int64) error {
 	if err != nil {
 		return err
 	}
-	if _, err := io.CopyN(f, data, size); err != nil {
-		_ = f.Close()
-		return err
-	}
-	return f.Close()
+	_, err = io.CopyN(f, data, size)
+	return errors.Join(err, f.Close())
 }
 
 // keepRoundPart keeps a recorded part until the node's holdings omit it. The report orders the part before

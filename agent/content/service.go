@@ -46,7 +46,7 @@ func (s *Service) ServeDirect(l net.Listener) { s.direct.Serve(l) }
 // admitTransfer checks that the caller is a server and reserves a transfer slot, which done
 // releases.
 func (s *Service) admitTransfer(stream grpc.ServerStream) (done func(), err error) {
-	if err := requireTransferServer(stream.Context()); err != nil {
+	if err := requireServer(stream.Context()); err != nil {
 		return nil, err
 	}
 	if s.transfers.Add(1) > maxConcurrentTransfers {
@@ -56,9 +56,10 @@ func (s *Service) admitTransfer(stream grpc.ServerStream) (done func(), err erro
 	return func() { s.transfers.Add(-1) }, nil
 }
 
-func requireTransferServer(ctx context.Context) error {
+func requireServer(ctx context.Context) error {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can transfer content to or from an agent through this API").Hint("connect to a server instead; to list the commands, run: llmos data --help")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can access the files of an agent through this API").
+			Hint("connect to a server instead; to list the commands, run: llmos data --help")
 	}
 	return nil
 }
@@ -106,7 +107,7 @@ func manifestToStat(m *chunk.Manifest) *pb.ContentStat {
 // direct, ReadContent sends an offer instead.
 func (s *Service) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStreamingServer[pb.ContentPart]) error {
 	if req.GetDirect() { // offers have their own limit, so that an offer cannot block the client's other call
-		if err := requireTransferServer(stream.Context()); err != nil {
+		if err := requireServer(stream.Context()); err != nil {
 			return err
 		}
 		if len(req.GetBatch()) > 0 {
