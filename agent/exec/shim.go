@@ -417,7 +417,7 @@ func (s *shim) copyOutput() {
 	})
 	s.log.CopyFrom(s.secrets.redactReader(s.pipes[1]), true, func(chunk []byte) {
 		if s.spec.ApptainerPath != "" {
-			s.apptainerStderr.Capture(chunk)
+			_, _ = s.apptainerStderr.Write(chunk)
 		}
 		s.watchTrainer(chunk, true)
 	})

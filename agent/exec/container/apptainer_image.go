@@ -3,9 +3,11 @@ package container
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
+	"syscall"
 
 	"llmos/agent/taskfs"
 )
@@ -14,56 +16,38 @@ import (
 // a shebang line.
 const imageHeaderBytes = 64
 
-// imageMagics are the magic numbers of the supported image formats, SIF and squashfs.
-var imageMagics = [][]byte{[]byte("SIF_MAGIC"), []byte(squashFSMagic)}
-
-const squashFSMagic = "hsqs"
+// The magic numbers of the supported image formats.
+const (
+	sifMagic      = "SIF_MAGIC"
+	squashFSMagic = "hsqs"
+)
 
 // DiagnoseImageFile checks that path is an image file that the task can read in files. It returns
 // a user-facing description of the problem, or "" if no problem is found. The user and node
 // arguments appear only in the description.
 func DiagnoseImageFile(files *taskfs.Dir, path, user, node string) string {
-	what, hint := imageFileProblem(files, path)
-	switch what {
-	case "":
-		return ""
-	case problemUnreadable:
-		what += " by " + user
-	}
-	return "image " + path + " " + what + " on node " + node + hint
-}
-
-const (
-	problemUnreadable = "is not readable"
-	problemNotAnImage = "is not a SIF or SquashFS file"
-	buildImageHint    = " (create an image file with apptainer build)"
-)
-
-func imageFileProblem(files *taskfs.Dir, path string) (what, hint string) {
-	f, err := files.OpenFile(path, os.O_RDONLY, 0)
+	const notAnImage = "image %s is not a SIF or SquashFS file on node %s (create an image file with apptainer build)"
+	head, err := readImageHeader(files, path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return "does not exist", ""
+		return fmt.Sprintf("image %s does not exist on node %s", path, node)
 	case errors.Is(err, fs.ErrPermission):
-		return problemUnreadable, ""
-	case errors.Is(err, taskfs.ErrSpecialFile):
-		return problemNotAnImage, buildImageHint
-	case err != nil:
-		return "cannot be read", ": " + err.Error()
+		return fmt.Sprintf("image %s is not readable by %s on node %s", path, user, node)
+	case errors.Is(err, syscall.EISDIR):
+		return fmt.Sprintf("image %s is a directory on node %s", path, node)
+	case err != nil && !errors.Is(err, taskfs.ErrSpecialFile):
+		return fmt.Sprintf("image %s cannot be read on node %s: %v", path, node, err)
+	case !bytes.Contains(head, []byte(sifMagic)) && !bytes.Contains(head, []byte(squashFSMagic)):
+		return fmt.Sprintf(notAnImage, path, node)
+	}
+	return ""
+}
+
+func readImageHeader(files *taskfs.Dir, path string) ([]byte, error) {
+	f, err := files.OpenFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err == nil && info.IsDir() {
-		return "is a directory", ""
-	}
-	head := make([]byte, imageHeaderBytes)
-	n, err := io.ReadFull(f, head)
-	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return "cannot be read", ": " + err.Error()
-	}
-	for _, mark := range imageMagics {
-		if bytes.Contains(head[:n], mark) {
-			return "", ""
-		}
-	}
-	return problemNotAnImage, buildImageHint
+	return io.ReadAll(io.LimitReader(f, imageHeaderBytes))
 }

@@ -19,11 +19,11 @@ type ApptainerStderr struct {
 	tail outputTail
 }
 
-// Capture records the next chunk of stderr.
-func (s *ApptainerStderr) Capture(piece []byte) {
+// Write records the next chunk of stderr. It never fails.
+func (s *ApptainerStderr) Write(piece []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, _ = s.tail.Write(piece) // writing to memory cannot fail
+	return s.tail.Write(piece)
 }
 
 // FatalError returns Apptainer's fatal error if the exit code and stderr indicate that Apptainer
@@ -36,12 +36,6 @@ func (s *ApptainerStderr) FatalError(code int) string {
 		return ""
 	}
 	return s.tail.lastLine()
-}
-
-// Write implements io.Writer with Capture.
-func (s *ApptainerStderr) Write(piece []byte) (int, error) {
-	s.Capture(piece)
-	return len(piece), nil
 }
 
 // LastLine returns the last line of stderr.

@@ -114,15 +114,7 @@ func isNamespaceJoinError(err error) bool {
 // WaitBeforeRetry waits with exponential backoff, which gives the runtime time to remove a previous
 // pause container. It returns false after maxGangRetries retries or if ctx is done.
 func WaitBeforeRetry(ctx context.Context, tries int) bool {
-	if tries == maxGangRetries {
-		return false
-	}
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(backoff.Delay(pauseRetryInterval, maxGangRetryDelay, tries)):
-		return true
-	}
+	return tries < maxGangRetries && ctxtime.Sleep(ctx, backoff.Delay(pauseRetryInterval, maxGangRetryDelay, tries)) == nil
 }
 
 // StartGangMember calls start to start a member container, and recovers from problems with the

@@ -40,11 +40,11 @@ type ImageResolver struct {
 	SetWaitReason func(what string)                                     // reports what delays the task; "" clears the reason
 
 	registryAuth string
-	pin          *imagePin // protects the resolved image from pruning; nil if llmos did not pull the image
+	pin          *os.File // protects the resolved image from pruning; nil if llmos did not pull the image
 }
 
 // Close unpins the resolved image. The image can then be pruned unless a container uses the image.
-func (r *ImageResolver) Close() { r.pin.release() }
+func (r *ImageResolver) Close() { _ = r.pin.Close() }
 
 // Resolve returns the image for r.Name. It pulls the image if the image is missing or a mutable tag
 // has changed.
@@ -131,7 +131,7 @@ func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry
 			}
 		}
 		if err == nil {
-			r.pin.release()
+			r.Close()
 			if r.pin = r.Store.pinImage(image.ID); r.pin != nil {
 				image, err = r.Client.InspectImage(ctx, image.ID) // the image may have been pruned before it was pinned
 			}

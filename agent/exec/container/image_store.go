@@ -37,22 +37,13 @@ type imageRecord struct {
 	Names []string `json:"names"` // references under which llmos pulled the image
 }
 
-// imagePin is a locked record file, which protects an image from pruning.
-type imagePin struct{ file *os.File }
-
-func (p *imagePin) release() {
-	if p != nil {
-		p.file.Close() // also releases the lock
-	}
-}
-
 func (s ImageStore) recordPath(id string) string {
 	return filepath.Join(s.Dir, strings.TrimPrefix(id, "sha256:"))
 }
 
-// pinImage marks an image as recently used and protects the image from pruning until the pin is
-// released. It returns nil if llmos did not pull the image.
-func (s ImageStore) pinImage(id string) *imagePin {
+// pinImage marks an image as recently used and protects the image from pruning until the returned file is
+// closed. It returns nil if llmos did not pull the image.
+func (s ImageStore) pinImage(id string) *os.File {
 	if s.Dir == "" || id == "" {
 		return nil
 	}
@@ -66,7 +57,7 @@ func (s ImageStore) pinImage(id string) *imagePin {
 	}
 	now := time.Now()
 	_ = os.Chtimes(s.recordPath(id), now, now)
-	return &imagePin{f}
+	return f
 }
 
 // trackPull is called before a pull, and returns a function to call after the pull succeeds. That

@@ -1,8 +1,8 @@
 package container
 
 import (
+	"bytes"
 	_ "embed"
-	"io"
 	"os"
 	"path/filepath"
 	"sync"
@@ -20,13 +20,8 @@ var envScriptMu sync.Mutex
 // the GPU driver's libraries. Such an image lacks the scripts that do this in a SIF image. The script
 // is written to dir.
 func SquashFSEnvMounts(files *taskfs.Dir, image, dir string) ([]BindMount, error) {
-	f, err := files.OpenFile(image, os.O_RDONLY, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	magic := make([]byte, len(squashFSMagic))
-	if _, err := io.ReadFull(f, magic); err != nil || string(magic) != squashFSMagic {
+	head, err := readImageHeader(files, image)
+	if err != nil || !bytes.HasPrefix(head, []byte(squashFSMagic)) {
 		return nil, err
 	}
 	envScriptMu.Lock()
