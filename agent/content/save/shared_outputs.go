@@ -112,7 +112,8 @@ func (res *Results) recordOutput(ctx context.Context, a *pb.Assignment, root *ta
 			return nil
 		}
 	}
-	if err := recordfile.WriteJSON(recordPath, earlierFiles{OfOthers: history.filesOfOthers(), Lost: history.lostFilesOfWriter()}); err != nil {
+	record := earlierFiles{OfOthers: history.filesOfOthers(), Lost: history.lostFilesOfWriter()}
+	if err := recordfile.WriteJSON(recordPath, record); err != nil {
 		return err
 	}
 	if len(scan.files) > 0 && !scan.hasFineTimes { // a write within the same second would be invisible
