@@ -24,30 +24,6 @@ func (s *Store) TempDir() (string, error) {
 	return os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
 }
 
-func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest, error) {
-	m := a.manifest
-	defer a.cleanup()
-	if err := a.reserveSpace(); err != nil {
-		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), WrapNoSpace(err))
-	}
-	sums, err := a.copyFiles(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if a.src.Verify != nil {
-		if err := a.src.Verify(); err != nil {
-			return nil, err
-		}
-	}
-	if err := a.finalizeManifest(sums); err != nil {
-		return nil, unsupportedSourceError("%v", err)
-	}
-	if err := a.commitToStore(ctx); err != nil {
-		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), WrapNoSpace(err))
-	}
-	return m, nil
-}
-
 // addOperation is the state of one call to AddTree.
 type addOperation struct {
 	store         *Store
@@ -82,8 +58,7 @@ func (a *addOperation) reserveSpace() (err error) {
 	}
 	s.spaceMu.Lock()
 	defer s.spaceMu.Unlock()
-	s.evictExpired()
-	if err := s.evictUntilFits(size, need); err != nil && !a.src.IgnoresLimits {
+	if err := s.ensureSpace(size, need); err != nil && !a.src.IgnoresLimits {
 		return err
 	}
 	if err := createContentFiles(a.dir, a.manifest, make); err != nil {
@@ -202,17 +177,6 @@ type chunkHashes struct {
 	checksum Checksum
 }
 
-// finalizeManifest stores the chunk hashes in the manifest and computes the digest.
-func (a *addOperation) finalizeManifest(chunks []chunkHashes) error {
-	sums := make([]Sum, len(chunks))
-	a.checksums = make(checksumTable, len(chunks))
-	for i, k := range chunks {
-		sums[i] = k.sum
-		a.checksums.set(i, k.checksum)
-	}
-	return a.manifest.finalize(sums)
-}
-
 // copyAndHashChunks hashes the chunks of from and copies them to out. Nothing is copied if from and
 // out are the same file.
 func copyAndHashChunks(ctx context.Context, from, out *os.File, spans []codec.Span) ([]chunkHashes, error) {
@@ -327,7 +291,7 @@ func (a *addOperation) deduplicateFiles(ctx context.Context, root *os.Root) erro
 				continue
 			}
 			first := c.manifest.firstSumPrefix(i)
-			if mine, there := files[first]; there && filesHaveSameSums(m, mine, c.manifest, i) && c.linkVerifiedFileTo(ctx, i, root, mine) {
+			if mine, there := files[first]; there && m.HasSameFile(mine, c.manifest, i) && c.linkVerifiedFileTo(ctx, i, root, mine) {
 				delete(files, first)
 			}
 		}

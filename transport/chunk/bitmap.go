@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/bits"
 )
@@ -10,16 +11,7 @@ type bitmap []uint64
 
 func newBitmap(n int) bitmap { return make(bitmap, (n+63)/64) }
 
-func fullBitmap(n int) bitmap {
-	b := newBitmap(n)
-	for i := range b {
-		b[i] = ^uint64(0)
-	}
-	if n%64 != 0 {
-		b[len(b)-1] = 1<<(n%64) - 1
-	}
-	return b
-}
+func fullBitmap(n int) bitmap { return decodeBitmap(bytes.Repeat([]byte{0xff}, 8*((n+63)/64)), n) }
 
 func (b bitmap) has(i int) bool { return b[i/64]>>(i%64)&1 == 1 }
 func (b bitmap) set(i int)      { b[i/64] |= 1 << (i % 64) }
@@ -53,10 +45,7 @@ func (b bitmap) unsetRanges(n int) (out []Range) {
 }
 
 func (b bitmap) encode() []byte {
-	out := make([]byte, 0, 8*len(b))
-	for _, w := range b {
-		out = binary.LittleEndian.AppendUint64(out, w)
-	}
+	out, _ := binary.Append(nil, binary.LittleEndian, []uint64(b)) // only an unsupported type can fail
 	return out
 }
 
@@ -66,9 +55,7 @@ func decodeBitmap(data []byte, n int) bitmap {
 	if len(data) != 8*len(b) {
 		return b
 	}
-	for i := range b {
-		b[i] = binary.LittleEndian.Uint64(data[8*i:])
-	}
+	_, _ = binary.Decode(data, binary.LittleEndian, []uint64(b)) // the length is right
 	if n%64 != 0 {
 		b[len(b)-1] &= 1<<(n%64) - 1
 	}

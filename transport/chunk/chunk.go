@@ -35,12 +35,10 @@ func (d Digest) String() string { return hex.EncodeToString(d[:]) }
 
 // DigestFromBytes converts b to a Digest. It returns an error if b has the wrong length.
 func DigestFromBytes(b []byte) (Digest, error) {
-	var d Digest
-	if len(b) != len(d) {
-		return d, fmt.Errorf("a digest must be %d bytes long, not %d", len(d), len(b))
+	if len(b) != sha256.Size {
+		return Digest{}, fmt.Errorf("a digest must be %d bytes long, not %d", sha256.Size, len(b))
 	}
-	copy(d[:], b)
-	return d, nil
+	return Digest(b), nil
 }
 
 // Chunk is a contiguous range of one file.
@@ -62,6 +60,15 @@ type Origin struct {
 
 // Range is the half-open range [From, To) of chunk indices.
 type Range struct{ From, To int }
+
+// AppendChunk adds chunk i to ranges, and extends the last range if possible.
+func AppendChunk(ranges []Range, i int) []Range {
+	if last := len(ranges) - 1; last >= 0 && ranges[last].To == i {
+		ranges[last].To++
+		return ranges
+	}
+	return append(ranges, Range{From: i, To: i + 1})
+}
 
 // Errors of this package. Test for them with errors.Is.
 var (

@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -104,7 +105,7 @@ func (c *Content) ensureLoaded() (*Content, error) {
 
 func (c *Content) loadState() error {
 	var data []byte
-	root, err := openRenamableRoot(c.store.contentDir(c.object.digest, c.complete))
+	root, err := os.OpenRoot(c.store.contentDir(c.object.digest, c.complete))
 	if err == nil {
 		c.root = root
 		data, err = root.ReadFile(manifestFile)
@@ -174,10 +175,7 @@ func (c *Content) ReadChunk(i int, dst []byte) ([]byte, error) {
 		return nil, fmt.Errorf("read chunk %d of %s: %w", i, c.object.digest, ErrNotFound)
 	}
 	k := c.manifest.Chunk(i)
-	if cap(dst) < k.Size {
-		dst = make([]byte, k.Size)
-	}
-	dst = dst[:k.Size]
+	dst = slices.Grow(dst[:0], k.Size)[:k.Size]
 	err := readChunkData(c.root, k, dst)
 	switch {
 	case err == nil:
@@ -244,7 +242,7 @@ func (c *Content) writeVerifiedChunk(i int, raw []byte, checksum Checksum) error
 	}
 	if err == nil {
 		c.checksums.set(i, checksum)
-		err = c.recordChunkArrival(i, k)
+		err = c.markPresent(i, k, true)
 	}
 	if err != nil {
 		return fmt.Errorf("write chunk %d of %s: %w", i, c.object.digest, WrapNoSpace(err))
@@ -269,11 +267,8 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// recordChunkArrival marks chunk i as present. The content is synced after the last chunk and after
-// every syncThresholdBytes.
-func (c *Content) recordChunkArrival(i int, k Chunk) error { return c.markPresent(i, k, true) }
-
-// markPresent implements recordChunkArrival. dirty is false if the chunk's data is already on disk.
+// markPresent marks chunk i as present. dirty is false if the chunk's data is already on disk. The content is
+// synced after the last chunk and after every syncThresholdBytes.
 func (c *Content) markPresent(i int, k Chunk, dirty bool) error {
 	c.mu.Lock()
 	if !c.present.has(i) {

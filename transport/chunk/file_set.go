@@ -67,7 +67,7 @@ func (m *Manifest) SizeOf(files FileSet) (n int64) {
 // FileSum returns a hash that identifies the data of a file. The manifest must have chunk hashes.
 func (m *Manifest) FileSum(file int) [sha256.Size]byte {
 	h := sha256.New()
-	chunks := m.chunksOf(file)
+	chunks := m.FileChunks(file)
 	for i := chunks.From; i < chunks.To; i++ {
 		h.Write(m.sums[i][:])
 	}
@@ -117,15 +117,10 @@ func (c *Content) MissingChunksOf(files FileSet) (missing []Range) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, file := range files {
-		chunks := c.manifest.chunksOf(file)
+		chunks := c.manifest.FileChunks(file)
 		for i := chunks.From; i < chunks.To; i++ {
-			last := len(missing) - 1
-			switch {
-			case c.present.has(i):
-			case last >= 0 && missing[last].To == i:
-				missing[last].To++
-			default:
-				missing = append(missing, Range{i, i + 1})
+			if !c.present.has(i) {
+				missing = AppendChunk(missing, i)
 			}
 		}
 	}

@@ -38,7 +38,7 @@ func (m *Manifest) HashesOf(file int) *FileHashes {
 	if m.version != manifestV3 {
 		return nil
 	}
-	r := m.chunksOf(file)
+	r := m.FileChunks(file)
 	return &FileHashes{m.Entries[file].spans, m.sums[r.From:r.To], make([]Checksum, r.To-r.From)}
 }
 
@@ -53,8 +53,7 @@ type HashCache struct {
 func LoadHashCache(cacheDir, root string) *HashCache {
 	name := fmt.Sprintf("%d-%x", hashCacheFormat, sha256.Sum256([]byte(root)))
 	c := &HashCache{path: filepath.Join(cacheDir, name)}
-	info, err := os.Stat(c.path)
-	if err != nil || info.Size() > maxHashCacheBytes {
+	if info, err := os.Stat(c.path); err != nil || info.Size() > maxHashCacheBytes {
 		return c
 	}
 	data, err := os.ReadFile(c.path)
@@ -94,7 +93,7 @@ func (c *HashCache) save(l *LocalFiles) {
 		}
 		isCurrent = isCurrent && c.loaded[f.Stamp] != nil
 		e := m.Entries[file]
-		r := m.chunksOf(file)
+		r := m.FileChunks(file)
 		files[f.Stamp] = &FileHashes{e.spans, m.sums[r.From:r.To], l.checksums[r.From:r.To]}
 	}
 	if isCurrent {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -67,7 +68,7 @@ func (l *LocalFiles) hashChunks(ctx context.Context, onRead func(int64)) ([]Sum,
 		k := m.Chunk(i)
 		f := &l.files[k.File]
 		if cached := l.cache.find(f); cached != nil {
-			n := i - m.chunksOf(k.File).From
+			n := i - m.FileChunks(k.File).From
 			sums[i] = cached.Sums[n]
 			l.checksums[i] = cached.Checksums[n]
 			return nil
@@ -109,10 +110,7 @@ func (l *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
 		return append(dst[:0], l.kept[i]...), nil
 	}
 	k := l.manifest.Chunk(i)
-	if cap(dst) < k.Size {
-		dst = make([]byte, k.Size)
-	}
-	dst = dst[:k.Size]
+	dst = slices.Grow(dst[:0], k.Size)[:k.Size]
 	if _, err := l.files[k.File].Reader.ReadAt(dst, k.Offset); err != nil {
 		return nil, err
 	}

@@ -112,7 +112,7 @@ func (m *Manifest) MatchesV1File(file int, data io.Reader) (bool, error) {
 // DigestWithout returns a hash of the manifest that omits the hashes of one file's chunks.
 func (m *Manifest) DigestWithout(file int) Digest {
 	other := *m
-	chunks := m.chunksOf(file)
+	chunks := m.FileChunks(file)
 	other.sums = slices.Concat(m.sums[:min(chunks.From, len(m.sums))], m.sums[min(chunks.To, len(m.sums)):])
 	return sha256.Sum256(other.Encode())
 }
@@ -129,10 +129,7 @@ func (m *Manifest) FindFile(path string) (file int, found bool) {
 }
 
 // FileChunks returns the range of chunks that belong to a file.
-func (m *Manifest) FileChunks(file int) Range { return m.chunksOf(file) }
-
-// chunksOf returns the range of chunks that belong to a file.
-func (m *Manifest) chunksOf(file int) Range {
+func (m *Manifest) FileChunks(file int) Range {
 	at := func(file int) int {
 		k := sort.Search(len(m.runs), func(k int) bool { return m.runs[k].file >= file })
 		if k == len(m.runs) {

@@ -53,9 +53,9 @@ func TestChunksCoverEveryFileWithoutGaps(t *testing.T) {
 		m.buildChunkIndex()
 		next := 0
 		for f, e := range m.Entries {
-			r := m.chunksOf(f)
+			r := m.FileChunks(f)
 			if r.From != next {
-				t.Fatalf("chunksOf(%d) starts at chunk %d, want %d", f, r.From, next)
+				t.Fatalf("FileChunks(%d) starts at chunk %d, want %d", f, r.From, next)
 			}
 			at := int64(0)
 			for ; next < r.To; next++ {

@@ -9,17 +9,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"llmos/transport/codec"
 )
 
 // This file parallelizes per-chunk work over the CPU cores that the host's tasks leave idle.
 
-// bufferBytes is the maximum chunk size.
-const bufferBytes = codec.MaxChunkBytes
-
 // bufferPool holds buffers of one chunk each.
-var bufferPool = sync.Pool{New: func() any { return new([bufferBytes]byte) }}
+var bufferPool = sync.Pool{New: func() any { return new([MaxSize]byte) }}
 
 const (
 	// coresPerUnit is the number of cores for which the arguments of ScaleWorkers are chosen.
@@ -91,7 +86,7 @@ func ForEachParallel(ctx context.Context, n int, fn func(i int, buf []byte) erro
 		worker func()
 	)
 	worker = func() {
-		buf := bufferPool.Get().(*[bufferBytes]byte)
+		buf := bufferPool.Get().(*[MaxSize]byte)
 		defer bufferPool.Put(buf)
 		for failed.Load() == nil {
 			i := int(next.Add(1)) - 1

@@ -115,7 +115,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest, wanted FileSet
 // createPartialDir creates the directory for new content, with the manifest and all data files. Only
 // the files that satisfy needsSpace are preallocated.
 func (s *Store) createPartialDir(m *Manifest, shared map[int]string, needsSpace func(file int) bool, recycled recycledFiles) error {
-	tmp, err := os.MkdirTemp(filepath.Join(s.dir, partialDir), tempDirPrefix)
+	tmp, err := s.TempDir()
 	if err != nil {
 		return err
 	}
@@ -197,7 +197,7 @@ func (c *Content) loadPartialState() error {
 		if err != nil {
 			return err
 		}
-		for r := m.chunksOf(i); changed && r.From < r.To; r.From++ {
+		for r := m.FileChunks(i); changed && r.From < r.To; r.From++ {
 			c.present.clear(r.From)
 		}
 	}
@@ -271,7 +271,7 @@ func (c *Content) syncProgress(wait bool) error {
 // Linux reports a writeback error only once. c.syncMu must be held.
 func (c *Content) resetFiles(files map[int]bool) (err error) {
 	for i := range files {
-		c.clearChunks(c.manifest.chunksOf(i))
+		c.clearChunks(c.manifest.FileChunks(i))
 		if rerr := c.root.Remove(dataFileName(i)); rerr != nil {
 			err = errors.Join(err, rerr)
 			continue
@@ -288,7 +288,7 @@ func syncFiles(root *os.Root, files map[int]bool) error {
 		return syncFileSystem(root)
 	}
 	for i := range files {
-		f, err := root.OpenFile(dataFileName(i), openForSyncFlag, 0)
+		f, err := root.Open(dataFileName(i))
 		if err != nil {
 			return err
 		}
@@ -332,7 +332,7 @@ func (c *Content) verifyCompletedFiles() (err error) {
 		case e.Dir:
 		case c.manifest.version == manifestV1:
 			if cerr := c.verifyV1File(context.Background(), i, nil); cerr != nil {
-				c.clearChunks(c.manifest.chunksOf(i))
+				c.clearChunks(c.manifest.FileChunks(i))
 				err = errors.Join(err, fmt.Errorf("%s: %w", e.Path, cerr))
 			}
 		case !c.resumed && !c.unreadFiles[i]:
@@ -368,7 +368,7 @@ func (c *Content) handleCorruption(file int, r Range, cause error) error {
 	c.store.recordDamage(c.object, cause)
 	changed, err := c.repairFileSize(file)
 	if changed || c.manifest.version == manifestV1 {
-		r = c.manifest.chunksOf(file)
+		r = c.manifest.FileChunks(file)
 	}
 	defer c.store.MarkSuspect(c.object.digest)
 	return errors.Join(err, c.persistMissingChunks(r))

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 )
 
 // ReadChunkUnverified is like ReadChunk but skips verification. Use it to send a chunk to a
@@ -14,13 +15,11 @@ func (c *Content) ReadChunkUnverified(i int, dst []byte) ([]byte, error) {
 		return nil, fmt.Errorf("read chunk %d of %s: %w", i, c.object.digest, ErrNotFound)
 	}
 	k := c.manifest.Chunk(i)
-	if cap(dst) < k.Size {
-		dst = make([]byte, k.Size)
-	}
-	if err := readChunkData(c.root, k, dst[:k.Size]); err != nil {
+	dst = slices.Grow(dst[:0], k.Size)[:k.Size]
+	if err := readChunkData(c.root, k, dst); err != nil {
 		return c.ReadChunk(i, dst) // ReadChunk classifies and handles the error
 	}
-	return dst[:k.Size], nil
+	return dst, nil
 }
 
 // OpenChunk opens the file that holds chunk i, positioned at the start of the chunk, and starts to

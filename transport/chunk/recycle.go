@@ -27,7 +27,8 @@ type recycledFiles struct {
 // recycleFiles evicts an idle version of a series, and assigns its files to the files of m that satisfy
 // needsSpace. The result is empty if no version has such a file. The caller must hold s.spaceMu.
 func (s *Store) recycleFiles(series string, m *Manifest, needsSpace func(file int) bool) (recycledFiles, error) {
-	for _, o := range s.idleVersions(series) {
+	isIdleVersion := func(o *contentRecord) bool { return series != "" && o.series == series && o.complete && o.isIdle() }
+	for _, o := range s.listByLastUse(isIdleVersion) {
 		if len(matchUnusedFiles(s.contentDir(o.digest, true), series, m, needsSpace)) == 0 {
 			continue
 		}
@@ -43,20 +44,6 @@ func (s *Store) recycleFiles(series string, m *Manifest, needsSpace func(file in
 		return recycledFiles{dir, matchUnusedFiles(dir, series, m, needsSpace)}, nil
 	}
 	return recycledFiles{}, nil
-}
-
-func (s *Store) idleVersions(series string) (idle []*contentRecord) {
-	if series == "" {
-		return nil
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, o := range s.objects {
-		if o.series == series && o.complete && o.isIdle() {
-			idle = append(idle, o)
-		}
-	}
-	return idle
 }
 
 // detachIfIdle removes idle content and returns the directory with its files, or "".

@@ -66,7 +66,7 @@ func (c *Content) recoverWrittenChunks(ctx context.Context, file int) error {
 		if readChunkData(c.root, k, buf[:k.Size]) != nil || c.manifest.version.hashChunk(buf[:k.Size]) != k.Sum {
 			return nil
 		}
-		return c.recordChunkArrival(found[n], k)
+		return c.markPresent(found[n], k, true)
 	})
 }
 
@@ -136,10 +136,10 @@ func (m *missingChunkIndex) copyMatchingChunks(ctx context.Context, c, from *Con
 // other of from are the first chunks of identical files. It reports whether the file was linked.
 func (c *Content) linkIdenticalFile(ctx context.Context, to int, from *Content, other int) (bool, error) {
 	a, b := c.manifest.Chunk(to), from.manifest.Chunk(other)
-	if a.Offset != 0 || b.Offset != 0 || !filesHaveSameSums(c.manifest, a.File, from.manifest, b.File) {
+	if a.Offset != 0 || b.Offset != 0 || !c.manifest.HasSameFile(a.File, from.manifest, b.File) {
 		return false, nil
 	}
-	mine := c.manifest.chunksOf(a.File)
+	mine := c.manifest.FileChunks(a.File)
 	for i := mine.From; i < mine.To; i++ {
 		if c.HasChunk(i) {
 			return false, nil // the file is already being written
@@ -148,24 +148,24 @@ func (c *Content) linkIdenticalFile(ctx context.Context, to int, from *Content, 
 	if !from.linkVerifiedFileTo(ctx, b.File, c.root, a.File) {
 		return false, ctx.Err()
 	}
-	for i := mine.From; i < mine.To; i++ {
-		if err := c.markPresent(i, c.manifest.Chunk(i), false); err != nil { // complete content has been synced
-			return false, err
-		}
+	return true, c.markLinked(a.File)
+}
+
+// markLinked marks the chunks of a file that is a link to complete content, which has been synced.
+func (c *Content) markLinked(file int) (err error) {
+	for r := c.manifest.FileChunks(file); r.From < r.To && err == nil; r.From++ {
+		err = c.markPresent(r.From, c.manifest.Chunk(r.From), false)
 	}
-	return true, nil
+	return err
 }
 
 // HasSameFile reports whether file i of m has the data of file k of other.
 func (m *Manifest) HasSameFile(i int, other *Manifest, k int) bool {
-	return m.version == other.version && m.sums != nil && filesHaveSameSums(m, i, other, k)
-}
-
-// filesHaveSameSums reports whether file i of a and file k of b have the same size and chunk
-// hashes.
-func filesHaveSameSums(a *Manifest, i int, b *Manifest, k int) bool {
-	mine, other := a.chunksOf(i), b.chunksOf(k)
-	return a.Entries[i].Size == b.Entries[k].Size && slices.Equal(a.sums[mine.From:mine.To], b.sums[other.From:other.To])
+	if m.version != other.version || m.sums == nil || m.Entries[i].Size != other.Entries[k].Size {
+		return false
+	}
+	mine, theirs := m.FileChunks(i), other.FileChunks(k)
+	return slices.Equal(m.sums[mine.From:mine.To], other.sums[theirs.From:theirs.To])
 }
 
 // linkVerifiedFileTo verifies a file of c and replaces the data file with index dstPath in root

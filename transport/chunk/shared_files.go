@@ -28,7 +28,7 @@ func (s *Store) sharedTreeFiles(m *Manifest, wanted FileSet) sharedFiles {
 			for prefix, files := range missing {
 				missing[prefix] = slices.DeleteFunc(files, func(file int) bool {
 					other, found := from.manifest.FindFile(m.Entries[file].Path)
-					return found && filesHaveSameSums(m, file, from.manifest, other) && fn(file, from, other)
+					return found && m.HasSameFile(file, from.manifest, other) && fn(file, from, other)
 				})
 				if len(missing[prefix]) == 0 {
 					delete(missing, prefix)
@@ -67,7 +67,7 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 	var linked []int
 	rejected := map[int]bool{}
 	err := shared(func(file int, from *Content, fromFile int) bool {
-		if c.HasChunk(c.manifest.chunksOf(file).From) {
+		if c.HasChunk(c.manifest.FileChunks(file).From) {
 			return false
 		}
 		if c.manifest.isSnapshot() && from.verifyFile(ctx, fromFile, c.store.snapshotTrustSince()) != nil {
@@ -82,7 +82,7 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		}
 		c.inheritVerification(file, from, fromFile)
 		// With the checksums, later reads of the file need not compute the chunks' hashes.
-		for r, other := c.manifest.chunksOf(file), from.manifest.chunksOf(fromFile).From; r.From < r.To; r.From, other = r.From+1, other+1 {
+		for r, other := c.manifest.FileChunks(file), from.manifest.FileChunks(fromFile).From; r.From < r.To; r.From, other = r.From+1, other+1 {
 			c.checksums.set(r.From, from.ChunkChecksum(other))
 		}
 		linked = append(linked, file)
@@ -94,8 +94,8 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		c.syncMu.Unlock()
 	}
 	for _, file := range linked {
-		for r := c.manifest.chunksOf(file); r.From < r.To && err == nil; r.From++ {
-			err = c.markPresent(r.From, c.manifest.Chunk(r.From), false) // complete content has been synced
+		if err == nil {
+			err = c.markLinked(file)
 		}
 	}
 	return err

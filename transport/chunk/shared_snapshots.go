@@ -38,7 +38,7 @@ func offerSnapshotFiles(m *Manifest, from *Content, missing map[uint64][]int, fn
 		}
 		prefix := from.manifest.firstSumPrefix(fromFile)
 		for _, file := range missing[prefix] {
-			if filesHaveSameSums(m, file, from.manifest, fromFile) {
+			if m.HasSameFile(file, from.manifest, fromFile) {
 				fn(file, from, fromFile)
 			}
 		}

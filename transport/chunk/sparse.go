@@ -51,7 +51,7 @@ func (m *Manifest) fileDiskUsage(file int) (n int64) {
 
 // forEachDataExtent calls fn, in order, for each range of a file between the all-zero chunks.
 func (m *Manifest) forEachDataExtent(file int, fn func(at, size int64) error) error {
-	r, from := m.chunksOf(file), int64(0)
+	r, from := m.FileChunks(file), int64(0)
 	for i := r.From; i < r.To && m.sums != nil; i++ {
 		if !m.IsZeroChunk(i) {
 			continue
@@ -107,7 +107,7 @@ func (c *Content) fillZeroChunks() error {
 			}
 			c.wrote.Store(true)
 			c.checksums.set(i, zeroChunkHashes().checksum)
-			if err := c.recordChunkArrival(i, k); err != nil {
+			if err := c.markPresent(i, k, true); err != nil {
 				return err
 			}
 		}

@@ -2,9 +2,7 @@ package chunk
 
 import (
 	"encoding/hex"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -79,7 +77,7 @@ type contentRecord struct {
 func OpenStore(dir string, limits Limits) (*Store, error) {
 	s := &Store{dir: dir, Limits: limits, objects: map[Digest]*contentRecord{}, suspectsChanged: make(chan struct{}, 1)}
 	s.updates = map[Digest]*pendingUpdate{}
-	if err := removeAll(filepath.Join(dir, sharedCopiesDir)); err != nil {
+	if err := os.RemoveAll(filepath.Join(dir, sharedCopiesDir)); err != nil {
 		return nil, fmt.Errorf("open the content store: %w", err)
 	}
 	for _, name := range []string{objectsDir, partialDir} {
@@ -106,7 +104,7 @@ func (s *Store) loadObjects(dir string) error {
 		d, derr := DigestFromBytes(raw)
 		info, merr := os.Stat(filepath.Join(path, manifestFile))
 		if err != nil || derr != nil || merr != nil || s.objects[d] != nil {
-			if err := removeAll(path); err != nil {
+			if err := os.RemoveAll(path); err != nil {
 				return err
 			}
 			continue
@@ -244,16 +242,9 @@ func (s *Store) Usage() (u Usage) {
 	for _, o := range s.objects {
 		u.Contents++
 		u.Bytes += o.size
-		if o.pins > 0 || o.openCount > 0 {
+		if !o.isIdle() {
 			u.Pinned += o.size
 		}
 	}
 	return u
-}
-
-func removeAll(path string) error {
-	if err := os.RemoveAll(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }

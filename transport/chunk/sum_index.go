@@ -11,7 +11,9 @@ import (
 func sumPrefix(sum *Sum) uint64 { return binary.LittleEndian.Uint64(sum[:]) }
 
 // firstSumPrefix returns the hash prefix of the first chunk of a file that is not empty.
-func (m *Manifest) firstSumPrefix(file int) uint64 { return sumPrefix(&m.sums[m.chunksOf(file).From]) }
+func (m *Manifest) firstSumPrefix(file int) uint64 {
+	return sumPrefix(&m.sums[m.FileChunks(file).From])
+}
 
 // indexSums keeps the hash prefixes of c's chunks in memory for later searches.
 func (c *Content) indexSums() {

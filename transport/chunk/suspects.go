@@ -51,15 +51,7 @@ func (s *Store) SuspectsChanged() <-chan struct{} { return s.suspectsChanged }
 // VerifySuspects verifies all suspect content. Corrupt content becomes incomplete. The error
 // describes the reads that failed for other reasons.
 func (s *Store) VerifySuspects(ctx context.Context) (failed error) {
-	var suspects []*contentRecord
-	s.mu.Lock()
-	for _, o := range s.objects {
-		if o.suspect {
-			suspects = append(suspects, o)
-		}
-	}
-	s.mu.Unlock()
-	for _, o := range suspects {
+	for _, o := range s.listByLastUse(func(o *contentRecord) bool { return o.suspect }) {
 		if err := s.Verify(ctx, o.digest); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNotFound) {
 			failed = errors.Join(failed, err)
 		}

@@ -7,8 +7,8 @@ import (
 	"os"
 )
 
-// On macOS and Windows, a store only stages the downloads of the CLI. The operations in this file are
-// optimizations, and each caller falls back to plain reads and writes.
+// On macOS and Windows, the CLI opens no store. The operations in this file are optimizations, and each
+// caller falls back to plain reads and writes.
 
 const canSyncFileSystem = false
 

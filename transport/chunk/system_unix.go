@@ -5,16 +5,10 @@ package chunk
 import (
 	"errors"
 	"io/fs"
-	"os"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 )
-
-const openForSyncFlag = os.O_RDONLY
-
-// openRenamableRoot opens a directory that may be renamed while it is open.
-func openRenamableRoot(dir string) (*os.Root, error) { return os.OpenRoot(dir) }
 
 func fileOwner(info fs.FileInfo) (uid int, ok bool) {
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {

@@ -141,7 +141,30 @@ func (s *Store) AddTree(ctx context.Context, src TreeSource) (*Manifest, error) 
 		}
 		a.tree[i] = f
 	}
-	return s.addListedFiles(ctx, a)
+	defer a.cleanup()
+	if err := a.reserveSpace(); err != nil {
+		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), WrapNoSpace(err))
+	}
+	chunks, err := a.copyFiles(ctx)
+	if err == nil && src.Verify != nil {
+		err = src.Verify()
+	}
+	if err != nil {
+		return nil, err
+	}
+	sums := make([]Sum, len(chunks))
+	a.checksums = make(checksumTable, len(chunks))
+	for i, k := range chunks {
+		sums[i] = k.sum
+		a.checksums.set(i, k.checksum)
+	}
+	if err := m.finalize(sums); err != nil {
+		return nil, unsupportedSourceError("%v", err)
+	}
+	if err := a.commitToStore(ctx); err != nil {
+		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), WrapNoSpace(err))
+	}
+	return m, nil
 }
 
 // HasFile reports whether c has all chunks of a file with the given path and size.
@@ -150,13 +173,8 @@ func (c *Content) HasFile(name string, size int64) bool {
 	if !found || c.manifest.version != manifestV3 || c.manifest.Entries[file].Size != size {
 		return false
 	}
-	for r := c.manifest.chunksOf(file); r.From < r.To; r.From++ {
-		if !c.HasChunk(r.From) {
-			return false
-		}
-	}
 	_, err := c.checkFileSize(file)
-	return err == nil
+	return err == nil && c.HasFiles(FileSet{file})
 }
 
 // addTreeFile is like copyFile for a file that comes from memory or from an earlier tree.
@@ -188,7 +206,7 @@ func (a *addOperation) addTreeFile(ctx context.Context, i int) ([]chunkHashes, e
 	}
 	e.spans = base.manifest.Entries[file].spans
 	var sums []chunkHashes
-	for r := base.manifest.chunksOf(file); r.From < r.To; r.From++ {
+	for r := base.manifest.FileChunks(file); r.From < r.To; r.From++ {
 		sums = append(sums, chunkHashes{base.manifest.sums[r.From], base.ChunkChecksum(r.From)})
 	}
 	return sums, nil

@@ -107,7 +107,9 @@ func (s *Store) verifyContent(ctx context.Context, d Digest, since time.Time) er
 func (c *Content) verifyFile(ctx context.Context, file int, since time.Time) error {
 	c.verifyMu.Lock()
 	defer c.verifyMu.Unlock()
-	if info, err := c.checkFileSize(file); err == nil && c.store.isVerifiedSince(c.object, file, info.ModTime(), since) {
+	info, err := c.checkFileSize(file)
+	last := c.store.lastVerification(c.object, file)
+	if err == nil && last.modified.Equal(info.ModTime()) && last.verifiedAt.After(since) {
 		return nil
 	}
 	return c.readAndVerifyFile(ctx, file, nil)
@@ -117,7 +119,7 @@ func (c *Content) verifyFile(ctx context.Context, file int, since time.Time) err
 // chunks of the file are marked as missing, so that one fetch repairs the file. The error wraps
 // ErrNotFound if chunks were already missing and the other chunks are intact.
 func (c *Content) readAndVerifyFile(ctx context.Context, file int, out *os.File) error {
-	r := c.manifest.chunksOf(file)
+	r := c.manifest.FileChunks(file)
 	if _, err := c.checkFileSize(file); errors.Is(err, ErrCorrupt) {
 		return errors.Join(err, c.handleCorruption(file, r, err))
 	} else if err != nil {
@@ -214,12 +216,6 @@ func (c *Content) verifyV1File(ctx context.Context, file int, out *os.File) erro
 		err = ErrCorrupt
 	}
 	return wrapIOErrorAsCorrupt(err)
-}
-
-func (s *Store) isVerifiedSince(o *contentRecord, file int, modified, since time.Time) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return o.verifications != nil && o.verifications[file].modified.Equal(modified) && o.verifications[file].verifiedAt.After(since)
 }
 
 func (s *Store) recordVerification(o *contentRecord, file, files int, c fileVerification) {

@@ -36,12 +36,7 @@ func (b *Batcher) parts(ctx context.Context, req *pb.ReadContentRequest) iter.Se
 	return func(yield func(int, *pb.ContentPart) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		stream, err := b.Read(ctx, req)
-		if err != nil {
-			return
-		}
-		for {
-			part, err := stream.Recv()
+		for part, err := range readParts(b.Read(ctx, req)) {
 			position := int(part.GetBatchPosition())
 			if err != nil || position < 0 || position >= len(req.Batch) || !yield(position, part) {
 				return
@@ -162,7 +157,7 @@ func (all batchedChunks) request(ranges []chunk.Range) (req *pb.ReadContentReque
 			if wanted[k.content] == nil {
 				contents = append(contents, k.content)
 			}
-			wanted[k.content] = appendChunk(wanted[k.content], k.number)
+			wanted[k.content] = chunk.AppendChunk(wanted[k.content], k.number)
 		}
 	}
 	req = &pb.ReadContentRequest{}

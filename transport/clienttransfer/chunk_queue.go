@@ -43,7 +43,7 @@ func (q *chunkQueue) takeBytes(m chunkList, limit int64) (out []chunk.Range) {
 		if !ok {
 			break
 		}
-		out = appendChunk(out, i)
+		out = chunk.AppendChunk(out, i)
 		limit -= int64(m.Chunk(i).Size)
 	}
 	return out
@@ -53,16 +53,7 @@ func (q *chunkQueue) takeBytes(m chunkList, limit int64) (out []chunk.Range) {
 func (q *chunkQueue) putBack(i int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.ranges = appendChunk(q.ranges, i)
-}
-
-// appendChunk adds chunk i to ranges, and extends the last range if possible.
-func appendChunk(ranges []chunk.Range, i int) []chunk.Range {
-	if last := len(ranges) - 1; last >= 0 && ranges[last].To == i {
-		ranges[last].To++
-		return ranges
-	}
-	return append(ranges, chunk.Range{From: i, To: i + 1})
+	q.ranges = chunk.AppendChunk(q.ranges, i)
 }
 
 // sizeOfRanges returns the total size of the given chunks of m.

@@ -11,16 +11,16 @@
 package clienttransfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io"
+	"iter"
 	"sync"
 	"time"
 
+	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 	"llmos/transport/codec"
-
-	pb "llmos/proto/llmos/v1"
 )
 
 const (
@@ -109,37 +109,29 @@ func sendChunks(ctx context.Context, m *chunk.Manifest, ranges []chunk.Range, re
 		t.recordChunk(size, len(k.Data))
 	}
 	queue := newChunkQueue(ranges)
-	work := func() error {
+	work := func() {
 		encoder := chunkEncoder{selector: codec.NewSelector()}
 		var buf []byte
-		for ctx.Err() == nil {
-			i, ok := queue.take()
-			if !ok {
-				break
-			}
+		for i, ok := queue.take(); ok && ctx.Err() == nil; i, ok = queue.take() {
 			raw, err := read(i, buf)
 			if errors.Is(err, errSkipChunk) {
 				continue
 			}
+			var k *pb.ContentChunk
+			if err == nil {
+				k, err = encoder.encode(t.linkStats(workers), i, m.Chunk(i).DType, raw)
+			}
 			if err != nil {
-				return err
+				cancel(err)
+				return
 			}
 			buf = raw
-			k, err := encoder.encode(t.linkStats(workers), i, m.Chunk(i).DType, raw)
-			if err != nil {
-				return err
-			}
 			sendOne(k, len(raw))
 		}
-		return nil
 	}
 	var all sync.WaitGroup
 	for range workers {
-		all.Go(func() {
-			if err := work(); err != nil {
-				cancel(err)
-			}
-		})
+		all.Go(work)
 	}
 	all.Wait()
 	return context.Cause(ctx)
@@ -151,8 +143,10 @@ type chunkWriter interface {
 	WriteChunk(i int, raw []byte) error
 }
 
-// receiveChunks decodes chunks in parallel and writes them to c until next returns io.EOF.
-func receiveChunks(ctx context.Context, c chunkWriter, t *progressTracker, next func() (*pb.ContentChunk, error)) error {
+// receiveChunks decodes the chunks of a stream's messages in parallel, and writes them to c.
+func receiveChunks[M interface{ GetChunk() *pb.ContentChunk }](
+	ctx context.Context, c chunkWriter, t *progressTracker, messages iter.Seq2[M, error],
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	in := make(chan *pb.ContentChunk)
@@ -169,32 +163,18 @@ func receiveChunks(ctx context.Context, c chunkWriter, t *progressTracker, next 
 			}
 		})
 	}
-	err := error(nil)
-	for err == nil {
-		var k *pb.ContentChunk
-		if k, err = next(); err != nil {
-			break
-		}
-		err = checkChunkNumber(c.Manifest(), k)
-		if err != nil {
+	for message, err := range messages {
+		k := message.GetChunk()
+		if err := cmp.Or(err, checkChunkNumber(c.Manifest(), k), context.Cause(ctx)); err != nil {
+			cancel(err)
 			break
 		}
 		t.recordChunk(c.Manifest().Chunk(int(k.Number)).Size, len(k.Data))
-		select {
-		case in <- k:
-		case <-ctx.Done():
-			err = context.Cause(ctx)
-		}
+		in <- k
 	}
 	close(in)
 	all.Wait()
-	if errors.Is(err, io.EOF) {
-		err = nil
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-	}
-	return err
+	return context.Cause(ctx)
 }
 
 // rangesToProto converts chunk ranges to their protobuf form.

@@ -3,7 +3,6 @@ package clienttransfer
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -81,7 +80,7 @@ func newDownload(p *pull, dir string, existing []fs.FileInfo) *download {
 		}
 		f := c.files[int(e.File)]
 		if f == nil {
-			name := copyName(c.Manifest(), int(e.File))
+			name := fmt.Sprintf("%x", fileSum(c.Manifest(), int(e.File)))
 			copies[name]++
 			f = &downloadedFile{content: c, file: int(e.File), path: filepath.Join(dir, fmt.Sprint(name, "-", copies[name]))}
 			c.files[f.file] = f
@@ -101,14 +100,6 @@ func newDownloadedContent(r *Remote) *downloadedContent {
 	c.isLocal = make([]atomic.Bool, n)
 	c.isPresent = make([]atomic.Bool, n)
 	return c
-}
-
-func copyName(m *chunk.Manifest, file int) string {
-	if !m.HasChunkHashes() {
-		return fmt.Sprint(m.Digest(), ".", file)
-	}
-	sum := m.FileSum(file)
-	return hex.EncodeToString(sum[:16])
 }
 
 // run obtains the data of all entries that differ from the local files.
@@ -270,7 +261,7 @@ func (d *download) reuseChunk(f *downloadedFile, i int, buf []byte) error {
 func (c *downloadedContent) selectChunks(include func(i int) bool) (ranges []chunk.Range) {
 	for i := range c.isNeeded {
 		if include(i) {
-			ranges = appendChunk(ranges, i)
+			ranges = chunk.AppendChunk(ranges, i)
 		}
 	}
 	return ranges

@@ -3,10 +3,9 @@ package clienttransfer
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
-	"io"
+	"fmt"
+	"slices"
 
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
 )
@@ -27,27 +26,26 @@ type FileFingerprint struct {
 // chunk hashes, so their fingerprints match no other file.
 func fingerprintFiles(m *chunk.Manifest) (out []FileFingerprint) {
 	for i, e := range m.Entries {
-		if e.Size == 0 {
-			continue
+		if e.Size > 0 {
+			out = append(out, FileFingerprint{fileSum(m, i), e.Size})
 		}
-		h := sha256.New()
-		for r := m.FileChunks(i); r.From < r.To; r.From++ {
-			k := m.Chunk(r.From)
-			if k.Sum == (chunk.Sum{}) {
-				d := m.Digest()
-				h.Write(append(d[:], e.Path...))
-			}
-			h.Write(k.Sum[:])
-		}
-		out = append(out, FileFingerprint{[fileSumBytes]byte(h.Sum(nil)[:fileSumBytes]), e.Size})
 	}
 	return out
 }
 
+// fileSum identifies the data of a file.
+func fileSum(m *chunk.Manifest, file int) [fileSumBytes]byte {
+	var sum [sha256.Size]byte
+	if m.HasChunkHashes() {
+		sum = m.FileSum(file)
+	} else {
+		sum = sha256.Sum256(fmt.Append(nil, m.Digest(), file))
+	}
+	return [fileSumBytes]byte(sum[:])
+}
+
 func sendFingerprints(m *chunk.Manifest, send func(*pb.ContentPart) error) error {
-	for files := fingerprintFiles(m); len(files) > 0; {
-		batch := files[:min(len(files), filesPerMessage)]
-		files = files[len(batch):]
+	for batch := range slices.Chunk(fingerprintFiles(m), filesPerMessage) {
 		part := &pb.ContentFiles{}
 		for _, f := range batch {
 			part.Sums, part.Sizes = append(part.Sums, f.Sum[:]), append(part.Sizes, f.Size)
@@ -61,17 +59,9 @@ func sendFingerprints(m *chunk.Manifest, send func(*pb.ContentPart) error) error
 
 // FetchFingerprints returns the file fingerprints of the content that req selects. req.Files must be set.
 func FetchFingerprints(ctx context.Context, api pb.ClusterServiceClient, req *pb.ReadContentRequest) (out []FileFingerprint, err error) {
-	stream, err := api.ReadContent(ctx, req)
-	if err != nil {
-		return nil, fault.Crossed(err, false)
-	}
-	for {
-		part, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return out, nil
-		}
+	for part, err := range readParts(api.ReadContent(ctx, req)) {
 		if err != nil {
-			return nil, fault.Crossed(err, false)
+			return nil, err
 		}
 		sums, sizes := part.GetFiles().GetSums(), part.GetFiles().GetSizes()
 		for i := range min(len(sums), len(sizes)) {
@@ -80,4 +70,5 @@ func FetchFingerprints(ctx context.Context, api pb.ClusterServiceClient, req *pb
 			out = append(out, f)
 		}
 	}
+	return out, nil
 }

@@ -151,10 +151,7 @@ func receiveWanted(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendC
 	if err := stream.Send(request); err != nil {
 		return err
 	}
-	return receiveChunks(ctx, upload, newProgressTracker(m, wanted, nil), func() (*pb.ContentChunk, error) {
-		in, err := stream.Recv()
-		return in.GetChunk(), err
-	})
+	return receiveChunks(ctx, upload, &progressTracker{}, readParts(stream, nil))
 }
 
 // UploaderFromProto converts the server's description of the caller.

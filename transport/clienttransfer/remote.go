@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"iter"
 	"slices"
 	"sync"
 
@@ -181,51 +182,45 @@ func (s Source) fetch(ctx context.Context, c chunkWriter, wanted []chunk.Range, 
 // fetchOffer returns an offer that is valid until ctx is done, or nil. Errors are ignored, because
 // the read through the server reports them.
 func (s Source) fetchOffer(ctx context.Context) *pb.DirectOffer {
-	if s.Creds == nil || s.Offer == nil {
-		return nil
+	if s.Creds != nil && s.Offer != nil {
+		for part := range readParts(s.Offer(ctx)) {
+			return part.GetOffer()
+		}
 	}
-	stream, err := s.Offer(ctx)
-	if err != nil {
-		return nil
-	}
-	part, _ := stream.Recv()
-	return part.GetOffer()
+	return nil
 }
 
 // fetchRanges reads chunks of c from a stream.
 func (s Source) fetchRanges(ctx context.Context, c chunkWriter, ranges []chunk.Range, t *progressTracker) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := s.Read(ctx, false, rangesToProto(ranges))
-	if err != nil {
-		return fault.Crossed(err, false)
-	}
-	return receiveChunks(ctx, c, t, func() (*pb.ContentChunk, error) {
-		piece, err := stream.Recv()
-		if err != nil && !errors.Is(err, io.EOF) {
-			err = fault.Crossed(err, false)
-		}
-		return piece.GetChunk(), err
-	})
+	return receiveChunks(ctx, c, t, readParts(s.Read(ctx, false, rangesToProto(ranges))))
 }
 
 // FetchManifest downloads and verifies the manifest of content d.
 func FetchManifest(ctx context.Context, d chunk.Digest, read OpenStreamFunc) (*chunk.Manifest, error) {
-	stream, err := read(ctx, true, nil)
-	if err != nil {
-		return nil, fault.Crossed(err, false)
-	}
 	var text []byte
-	for {
-		part, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return chunk.DecodeManifest(d, text)
-		}
+	for part, err := range readParts(read(ctx, true, nil)) {
 		if err != nil {
-			return nil, fault.Crossed(err, false)
+			return nil, err
 		}
 		if text = append(text, part.GetManifest()...); len(text) > chunk.MaxManifestBytes {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest is larger than %d bytes", chunk.MaxManifestBytes)
 		}
+	}
+	return chunk.DecodeManifest(d, text)
+}
+
+// readParts iterates over a stream that was opened with the result err. An error is a fault, and ends the sequence.
+func readParts[M any](stream interface{ Recv() (*M, error) }, err error) iter.Seq2[*M, error] {
+	return func(yield func(*M, error) bool) {
+		for err == nil {
+			var part *M
+			part, err = stream.Recv()
+			if errors.Is(err, io.EOF) || err == nil && !yield(part, nil) {
+				return
+			}
+		}
+		yield(nil, fault.Crossed(err, false))
 	}
 }

@@ -34,7 +34,7 @@ func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRe
 		}
 		return raw, err
 	}
-	err = sendChunks(ctx, m, wanted, read, newProgressTracker(m, wanted, nil), func(k *pb.ContentChunk) error {
+	err = sendChunks(ctx, m, wanted, read, &progressTracker{}, func(k *pb.ContentChunk) error {
 		return send(&pb.ContentPart{Part: &pb.ContentPart_Chunk{Chunk: k}})
 	})
 	if found := damage.Load(); found != nil && err == nil {

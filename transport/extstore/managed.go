@@ -2,9 +2,9 @@ package extstore
 
 import (
 	"context"
+	"net/url"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -23,24 +23,12 @@ const startedObject = "started"
 func (s *Store) ManagedArtifacts(ctx context.Context, scope *pb.StoredVersion) (names []string, err error) {
 	objects, err := s.list(ctx, rootDir(scope)+"@artifacts/")
 	for _, o := range objects {
-		if name := unescapeSegment(path.Dir(o.Name)); escapeSegment(name) == path.Dir(o.Name) {
+		segment := path.Dir(o.Name)
+		if name, err := url.PathUnescape(strings.ReplaceAll(segment, "=", "%")); err == nil && escapeSegment(name) == segment {
 			names = append(names, name)
 		}
 	}
 	return slices.Compact(names), err
-}
-
-// unescapeSegment is the inverse of escapeSegment.
-func unescapeSegment(segment string) string {
-	var b strings.Builder
-	for i, text := range strings.Split(segment, "=") {
-		if c, err := strconv.ParseUint(text[:min(len(text), 2)], 16, 8); i > 0 && len(text) >= 2 && err == nil {
-			b.WriteByte(byte(c))
-			text = text[2:]
-		}
-		b.WriteString(text)
-	}
-	return b.String()
 }
 
 // ManagedVersions returns the managed copies of an artifact, newest first. It omits damaged JSON objects.

@@ -17,20 +17,11 @@ import (
 // deleted. A younger upload may be the work of a new leader.
 const abandonedAfter = time.Hour
 
-// prune deletes the old versions of newest's run, the content that only those versions use, and the
-// content of uploads that were abandoned before the given time.
+// pruneContent deletes the content of v's run that no retained version uses, except for the uploads that
+// were active after the given time.
 //
-// An unreadable version may use any content, so prune deletes no content while it retains such a
-// version. That state ends when the run has keep newer steps.
-func (s *Store) prune(ctx context.Context, newest *pb.StoredVersion, keep int, content []objstore.ObjectInfo, abandonedBefore time.Time) error {
-	parts, err := s.deleteOldVersions(ctx, newest, keep)
-	if err != nil {
-		return err
-	}
-	return s.pruneContent(ctx, newest, parts, content, abandonedBefore)
-}
-
-// pruneContent deletes the content of v's run that no retained version and no recent upload uses.
+// An unreadable version may use any content, so pruneContent deletes nothing while such a version is
+// retained. That state ends when the run has enough newer steps.
 func (s *Store) pruneContent(ctx context.Context, v *pb.StoredVersion, parts runParts, content []objstore.ObjectInfo,
 	abandonedBefore time.Time) error {
 	uploading, err := s.expireClaims(ctx, v, abandonedBefore)

@@ -71,7 +71,11 @@ func (s *Store) Commit(ctx context.Context, v *pb.StoredVersion, keep int) error
 	if keep <= 0 {
 		return nil
 	}
-	if err := s.prune(ctx, v, keep, content, uploadedAt.Add(-abandonedAfter)); err != nil {
+	parts, err := s.deleteOldVersions(ctx, v, keep)
+	if err == nil {
+		err = s.pruneContent(ctx, v, parts, content, uploadedAt.Add(-abandonedAfter))
+	}
+	if err != nil {
 		return fmt.Errorf("step %d is stored, but older steps cannot be deleted: %w", v.Number, err)
 	}
 	return nil

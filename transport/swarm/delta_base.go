@@ -13,7 +13,6 @@ import (
 // differences.
 type deltaBase struct {
 	*chunk.Content
-	digest         chunk.Digest
 	baseChunkIndex []int32 // base chunk for each chunk being transferred, or -1
 }
 
@@ -22,7 +21,7 @@ type deltaBase struct {
 // step. In a tree, a new file such as step-200/model is matched with step-100/model.
 func newDeltaBase(m *chunk.Manifest, before *chunk.Content) *deltaBase {
 	old := before.Manifest()
-	b := &deltaBase{Content: before, digest: old.Digest(), baseChunkIndex: make([]int32, m.NumChunks())}
+	b := &deltaBase{Content: before, baseChunkIndex: make([]int32, m.NumChunks())}
 	first := map[string]int{} // index of the first chunk, by file path
 	for i := range old.NumChunks() {
 		if k := old.Chunk(i); k.Offset == 0 {
@@ -112,7 +111,7 @@ func (b *deltaBase) readBaseChunk(i int, dst []byte, read func(*chunk.Content, i
 // digestOrZero returns the base's digest, or the zero digest if b is nil.
 func (b *deltaBase) digestOrZero() (d chunk.Digest) {
 	if b != nil {
-		d = b.digest
+		d = b.Manifest().Digest()
 	}
 	return d
 }

@@ -339,8 +339,8 @@ func (f *activeFetch) openLocalState(ctx context.Context) error {
 	return f.openContent(ctx, m)
 }
 
-// openContent opens the content for writing. That can take minutes, because the store verifies the local
-// files that it reuses.
+// openContent opens the content for writing, creates the picker and closes contentReady. That can take
+// minutes, because the store verifies the local files that it reuses.
 func (f *activeFetch) openContent(ctx context.Context, m *chunk.Manifest) error {
 	if len(f.files) > 0 && f.files[len(f.files)-1] >= len(m.Entries) {
 		return fmt.Errorf("the content has no file %d", f.files[len(f.files)-1])
@@ -351,19 +351,6 @@ func (f *activeFetch) openContent(ctx context.Context, m *chunk.Manifest) error 
 	if err != nil {
 		return err
 	}
-	f.setContent(c)
-	return nil
-}
-
-func (f *activeFetch) setOpening(isOpening bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.isOpening = isOpening
-	f.lastChunkAt = time.Now()
-}
-
-// setContent stores the opened content, creates the picker and closes contentReady.
-func (f *activeFetch) setContent(c *chunk.Content) {
 	f.content, f.manifest = c, c.Manifest()
 	lanes := assignLanes(f.manifest.NumChunks(), f.manifest.Chunk)
 	f.mu.Lock()
@@ -374,6 +361,14 @@ func (f *activeFetch) setContent(c *chunk.Content) {
 	f.mu.Unlock()
 	close(f.contentReady)
 	f.wake.broadcast()
+	return nil
+}
+
+func (f *activeFetch) setOpening(isOpening bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.isOpening = isOpening
+	f.lastChunkAt = time.Now()
 }
 
 // closeContent closes the fetch's content and delta base.

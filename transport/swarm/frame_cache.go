@@ -128,10 +128,7 @@ func (c *frameCache) has(key frameKey, base chunk.Digest) bool {
 // could be much smaller than such a frame.
 func (c *frameCache) usableFrameLocked(key frameKey, base chunk.Digest) *frame {
 	f := c.lookupLocked(key, base)
-	if f == nil {
-		return nil
-	}
-	if base != (chunk.Digest{}) && f.availableBase != base {
+	if f != nil && base != (chunk.Digest{}) && f.availableBase != base {
 		return nil
 	}
 	return f
@@ -153,31 +150,20 @@ func (c *frameCache) lookupLocked(key frameKey, base chunk.Digest) *frame {
 	return nil
 }
 
-func (c *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
-	if f := c.usableFrameLocked(key, base); f != nil {
-		return f.retain()
-	}
-	return nil
-}
-
 // put adds f as the newest frame. The cache takes its own reference, and the caller keeps the
 // caller's.
 func (c *frameCache) put(f *frame) {
-	var out []*frame
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	if old, ok := c.frames.Remove(f.frameKey); ok {
-		out = append(out, old)
+		old.release()
 	}
 	c.frames.Put(f.frameKey, f.retain(), cap(f.bytes))
 	limit := c.maxBytes
 	if !c.shared.Load() { // reusing a few buffers keeps them in the CPU caches
 		limit = min(limit, unsharedFrameCacheBytes)
 	}
-	c.frames.Trim(limit, func(old *frame) { out = append(out, old) })
-	c.mu.Unlock()
-	for _, old := range out {
-		old.release()
-	}
+	c.frames.Trim(limit, (*frame).release)
 }
 
 // getOrEncode returns a cached frame or builds the frame with encode. Concurrent calls for the same
@@ -186,7 +172,8 @@ func (c *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.D
 	key.base = base
 	for {
 		c.mu.Lock()
-		if f := c.retainLocked(key, base); f != nil {
+		if f := c.usableFrameLocked(key, base); f != nil {
+			f.retain()
 			c.mu.Unlock()
 			return f, nil
 		}
@@ -218,30 +205,22 @@ func (c *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.D
 // get.
 func (c *frameCache) evictChunk(key frameKey, base chunk.Digest) {
 	key.headerTag = true
-	var out []*frame
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	for f := c.lookupLocked(key, base); f != nil; f = c.lookupLocked(key, base) {
 		c.frames.Remove(f.frameKey)
-		out = append(out, f)
-	}
-	c.mu.Unlock()
-	for _, f := range out {
 		f.release()
 	}
 }
 
 // evictContent drops all frames of content d.
 func (c *frameCache) evictContent(d chunk.Digest) {
-	var out []*frame
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	for key, f := range c.frames.All() {
 		if key.content == d {
 			c.frames.Remove(key)
-			out = append(out, f)
+			f.release()
 		}
-	}
-	c.mu.Unlock()
-	for _, f := range out {
-		f.release()
 	}
 }

@@ -1,6 +1,10 @@
 package swarm
 
-import "llmos/transport/chunk"
+import (
+	"slices"
+
+	"llmos/transport/chunk"
+)
 
 // This file divides content into lanes. Linux serializes buffered writes to one file, so a fetch
 // can use several cores for writing only if consecutive chunks belong to different files. The
@@ -22,7 +26,7 @@ func assignLanes(n int, chunkAt func(i int) chunk.Chunk) []uint8 {
 	for i := range lanes {
 		k := chunkAt(i)
 		if k.Offset == 0 && runBytes >= chunk.MaxSize {
-			lane = smallestLane(laneBytes)
+			lane = uint8(slices.Index(laneBytes[:], slices.Min(laneBytes[:])))
 			runBytes = 0
 		}
 		lanes[i] = lane
@@ -30,15 +34,4 @@ func assignLanes(n int, chunkAt func(i int) chunk.Chunk) []uint8 {
 		runBytes += int64(k.Size)
 	}
 	return lanes
-}
-
-// smallestLane returns the first lane with the fewest bytes.
-func smallestLane(laneBytes [numLanes]int64) uint8 {
-	smallest := 0
-	for lane, bytes := range laneBytes {
-		if bytes < laneBytes[smallest] {
-			smallest = lane
-		}
-	}
-	return uint8(smallest)
 }

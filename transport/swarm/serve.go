@@ -138,10 +138,7 @@ func (s *Swarm) prepareUpload(ctx context.Context, p *accessGrant, hello *pb.Bul
 		return nil, err
 	}
 	o := newUploadConn(s, p, c, hello)
-	if len(hello.BaseSha256) == 0 || !p.allowsBase(hello.BaseSha256) {
-		return o, nil
-	}
-	if d, err := chunk.DigestFromBytes(hello.BaseSha256); err == nil {
+	if d, err := chunk.DigestFromBytes(hello.BaseSha256); err == nil && p.allowsBase(hello.BaseSha256) {
 		if before, err := s.Store.Open(d); err == nil {
 			if before.IsComplete() {
 				o.base = newDeltaBase(c.Manifest(), before)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 	"google.golang.org/protobuf/proto"
 
@@ -93,46 +94,37 @@ var errPeerDisconnected = errors.New("the receiving node disconnected")
 // run serves requests until the receiver disconnects or an error occurs.
 func (c *uploadConn) run(ctx context.Context) error {
 	defer c.conn.Close()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+	work, ctx := errgroup.WithContext(ctx)
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
 	defer stop()
 	c.controlOut, c.controlIn = newControlStreams(c.conn)
 	c.selector.initForConn(c)
 	c.nextExplanationAt = time.Now().Add(pollInterval) // a short transfer needs no explanation
 	ready := make(chan *frame, sendQueueDepth)
-	var work sync.WaitGroup
-	do := func(f func(context.Context) error) {
-		work.Go(func() {
-			if err := f(ctx); err != nil {
-				cancel(err)
-			}
-		})
-	}
-	do(c.readRequests)
+	work.Go(c.readRequests)
 	workers := numCodecWorkers()
 	if c.base != nil && !c.background {
 		workers = numDeltaWorkers()
 	}
 	for range workers {
-		do(func(ctx context.Context) error { return c.encodeLoop(ctx, ready) })
+		work.Go(func() error { return c.encodeLoop(ctx, ready) })
 	}
-	do(func(ctx context.Context) error { return c.sendLoop(ctx, ready) })
-	work.Wait()
+	work.Go(func() error { return c.sendLoop(ctx, ready) })
+	err := work.Wait()
 	close(ready)
 	for f := range ready {
 		if f != nil {
 			f.release()
 		}
 	}
-	if err := context.Cause(ctx); !errors.Is(err, errPeerDisconnected) {
+	if !errors.Is(err, errPeerDisconnected) {
 		return err
 	}
 	return nil
 }
 
 // readRequests reads and handles the receiver's control frames.
-func (c *uploadConn) readRequests(context.Context) error {
+func (c *uploadConn) readRequests() error {
 	in := bufio.NewReaderSize(c.conn, 4<<10)
 	head := make([]byte, headerBytes)
 	for {
