@@ -103,15 +103,7 @@ func (s *clusterService) composeEntry(ctx context.Context, st *state.State, part
 func (s *clusterService) contentReader(st *state.State, content *readableContent) clienttransfer.OpenStreamFunc {
 	return func(ctx context.Context, manifest bool, chunks *pb.ContentRanges) (grpc.ServerStreamingClient[pb.ContentPart], error) {
 		return clienttransfer.NewStream(ctx, func(send func(*pb.ContentPart) error) error {
-			return s.relayContent(ctx, st, content, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, sendFunc{send: send})
+			return s.relayContent(ctx, st, content, &pb.ReadContentRequest{Manifest: manifest, Chunks: chunks}, send)
 		}), nil
 	}
 }
-
-// sendFunc is the sending side of a stream that has no gRPC call behind it. Only Send may be called.
-type sendFunc struct {
-	grpc.ServerStream
-	send func(*pb.ContentPart) error
-}
-
-func (s sendFunc) Send(part *pb.ContentPart) error { return s.send(part) }

@@ -86,7 +86,7 @@ func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.S
 	if err != nil {
 		return fault.Crossed(err, false)
 	}
-	return copyServerStream(stream, caller)
+	return copyServerStream(stream, caller.Send)
 }
 
 // ReadContent streams an artifact version from a node that stores it. If a node is unreachable or
@@ -99,7 +99,7 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 		return err
 	}
 	if len(req.GetBatch()) > 0 {
-		return s.relayBatch(ctx, st, req, caller)
+		return s.relayBatch(ctx, st, req, caller.Send)
 	}
 	content, err := s.findReadableContent(ctx, st, req)
 	if err != nil {
@@ -110,13 +110,11 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 			return err
 		}
 	}
-	return s.relayContent(ctx, st, content, req, caller)
+	return s.relayContent(ctx, st, content, req, caller.Send)
 }
 
 // relayBatch serves ReadContentRequest.batch. It sends nothing unless the caller may read every version.
-func (s *clusterService) relayBatch(
-	ctx context.Context, st *state.State, req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart],
-) error {
+func (s *clusterService) relayBatch(ctx context.Context, st *state.State, req *pb.ReadContentRequest, send sendPartFunc) error {
 	batch := &readableContent{}
 	for i, read := range req.Batch {
 		content, err := s.findReadableContent(ctx, st, &pb.ReadContentRequest{Artifact: read.Artifact, AsQueue: req.AsQueue})
@@ -128,7 +126,7 @@ func (s *clusterService) relayBatch(
 		}
 		batch.reads = append(batch.reads, &pb.BatchedRead{Artifact: &pb.ArtifactRef{ManifestSha256: content.digest}, Chunks: read.Chunks})
 	}
-	return s.relayContent(ctx, st, batch, req, caller)
+	return s.relayContent(ctx, st, batch, req, send)
 }
 
 // findReadableContent returns the content that req names, if the caller may read the content.
@@ -143,7 +141,9 @@ func (s *clusterService) findReadableContent(ctx context.Context, st *state.Stat
 }
 
 // relayContent sends what req asks for from the nodes that store the content.
-func (s *clusterService) relayContent(ctx context.Context, st *state.State, content *readableContent, req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
+func (s *clusterService) relayContent(
+	ctx context.Context, st *state.State, content *readableContent, req *pb.ReadContentRequest, send sendPartFunc,
+) error {
 	requested := &pb.ReadContentRequest{ManifestSha256: content.digest, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files, Direct: req.Direct}
 	requested.Batch = content.reads
 	last := content.unreachable
@@ -156,8 +156,8 @@ func (s *clusterService) relayContent(ctx context.Context, st *state.State, cont
 			last = nil
 			continue
 		}
-		relay := &contentRelay{ServerStreamingServer: caller, node: node}
-		last = s.streamContentFromNode(ctx, id, requested, relay)
+		relay := &contentRelay{send: send, node: node}
+		last = s.streamContentFromNode(ctx, node, requested, relay.forward)
 		if last == nil || ctx.Err() != nil {
 			return last
 		}
@@ -167,6 +167,8 @@ func (s *clusterService) relayContent(ctx context.Context, st *state.State, cont
 	}
 	return last
 }
+
+type sendPartFunc = func(*pb.ContentPart) error
 
 // readableContent is content that the caller may read.
 type readableContent struct {
@@ -194,20 +196,20 @@ func (s *clusterService) findReadableVersion(ctx context.Context, st *state.Stat
 		Hint("wait for a node that stores this version to come back online, or push the same files again")}, nil
 }
 
-func (s *clusterService) streamContentFromNode(ctx context.Context, nodeID string, requested *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
-	agent, _, err := s.agentClientByName(s.b.LocalState(), nodeID)
+func (s *clusterService) streamContentFromNode(ctx context.Context, node *pb.Node, req *pb.ReadContentRequest, send sendPartFunc) error {
+	agent, _, err := s.agentClientByName(s.b.LocalState(), node.Id)
 	if err != nil {
 		return err
 	}
-	stream, err := agent.ReadContent(ctx, requested)
+	stream, err := agent.ReadContent(ctx, req)
 	if err != nil {
 		return fault.Crossed(err, false)
 	}
-	return copyServerStream(stream, caller)
+	return copyServerStream(stream, send)
 }
 
 // copyServerStream relays an agent's stream to the client until the stream ends.
-func copyServerStream[Out any](from grpc.ServerStreamingClient[Out], to grpc.ServerStreamingServer[Out]) error {
+func copyServerStream[Out any](from grpc.ServerStreamingClient[Out], send func(*Out) error) error {
 	for {
 		m, err := from.Recv()
 		if errors.Is(err, io.EOF) {
@@ -216,7 +218,7 @@ func copyServerStream[Out any](from grpc.ServerStreamingClient[Out], to grpc.Ser
 		if err != nil {
 			return fault.Crossed(err, false)
 		}
-		if err := to.Send(m); err != nil {
+		if err := send(m); err != nil {
 			return err
 		}
 	}

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -20,20 +18,20 @@ const verifyRequestTimeout = 2 * time.Second
 // contentRelay is the stream to a client that reads content. It records the parts that one node
 // has supplied, so that another node can continue the read.
 type contentRelay struct {
-	grpc.ServerStreamingServer[pb.ContentPart]
+	send                  sendPartFunc
 	node                  *pb.Node
 	started, clientFailed bool
 	chunks                []int32
 }
 
-// Send forwards a part to the client.
-func (r *contentRelay) Send(part *pb.ContentPart) error {
+// forward sends a part to the client.
+func (r *contentRelay) forward(part *pb.ContentPart) error {
 	r.started = true
 	addressOffer(part.GetOffer(), r.node)
 	if k := part.GetChunk(); k != nil {
 		r.chunks = append(r.chunks, k.GetNumber())
 	}
-	err := r.ServerStreamingServer.Send(part)
+	err := r.send(part)
 	r.clientFailed = err != nil
 	return err
 }

@@ -13,10 +13,10 @@ var customRoutes = []struct {
 	summary string
 }{
 	{"/v1/jobs/{job_id}/file", (*apiHandler).serveJobFile, "Returns a job's spec as a job file."},
-	{"/v1/jobs/{job_id}/outputs/{artifact...}", (*apiHandler).serveJobOutput, "Downloads a job's output file."},
+	{"/v1/jobs/{job_id}/outputs/{artifact...}", asDownload((*apiHandler).serveJobOutput), "Downloads a job's output file."},
 	{"/v1/jobs/{job_id}/ranks/{rank}:exec", (*apiHandler).serveExec, "Runs a command in a task over a WebSocket."},
 	{"/v1/usage:csv", (*apiHandler).serveUsageCSV, "Returns a usage report as CSV."},
-	{"/v1/volumes/{name}/files", (*apiHandler).serveVolumeFiles,
+	{"/v1/volumes/{name}/files", asDownload((*apiHandler).serveVolumeFiles),
 		"Downloads a volume as a tar archive. The parameters queue and version are optional."},
 	{"/v1/users:names", (*apiHandler).serveUserNames, "Returns the caller's user ID, and the names of the users in the repeated parameter name_ids."},
 }

@@ -5,8 +5,6 @@ import (
 	"mime"
 	"net/http"
 
-	"google.golang.org/protobuf/proto"
-
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -18,15 +16,11 @@ const hiddenEnvComment = "# The job's environment variables are omitted. Only it
 func (ah *apiHandler) serveJobFile(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(rpcContext(r), callTimeout)
 	defer cancel()
-	found, err := ah.services.CallUnary(ctx, pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.GetJobRequest{JobId: r.PathValue("job_id")})
-		return nil
-	})
+	view, err := ah.cluster().GetJob(ctx, &pb.GetJobRequest{JobId: r.PathValue("job_id")})
 	if err != nil {
 		writeError(w, err)
 		return
 	}
-	view := found.(*pb.JobView)
 	name, text, err := jobspec.Format(view.GetJob().GetSpec())
 	if err != nil {
 		writeError(w, err)

@@ -25,7 +25,7 @@ func (ah *apiHandler) resolveInputs(ctx context.Context, a *apiRequest, report j
 	}
 	defer release()
 	resolver := &jobinput.Resolver{
-		API:      pb.NewClusterServiceClient(ah.services),
+		API:      ah.cluster(),
 		Reporter: report,
 		Timeout:  callTimeout,
 		DryRun:   a.route.fullMethod != pb.ClusterService_SubmitJob_FullMethodName,

@@ -23,39 +23,50 @@ import (
 	"llmos/transport/dirtree"
 )
 
-// serveJobOutput serves the file that rank 0 of a job published as an output artifact.
-func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
-	who, _ := transport.PeerIdentity(r.Context())
-	release, err := ah.streams.acquire(who.MemberID)
-	if err != nil {
-		writeError(w, err)
-		return
+// asDownload returns a handler that counts as one of the caller's streams. serve must return an error only before it writes.
+func asDownload(serve func(*apiHandler, http.ResponseWriter, *http.Request) error) func(*apiHandler, http.ResponseWriter, *http.Request) {
+	return func(ah *apiHandler, w http.ResponseWriter, r *http.Request) {
+		who, _ := transport.PeerIdentity(r.Context())
+		release, err := ah.streams.acquire(who.MemberID)
+		if err == nil {
+			defer release()
+			err = serve(ah, w, r)
+		}
+		if err != nil {
+			writeError(w, err)
+		}
 	}
-	defer release()
-	ctx, cancel := context.WithCancel(rpcContext(r))
-	defer cancel()
+}
+
+// startDownload sets the headers of a file, and returns the writer for its data.
+func startDownload(w http.ResponseWriter, version, filename, contentType string) io.Writer {
+	w.Header().Set("ETag", `"`+version+`"`)
+	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": filename}))
+	w.Header().Set("Content-Type", contentType)
+	return deadlineWriter{w, http.NewResponseController(w)}
+}
+
+// serveJobOutput serves the file that rank 0 of a job published as an output artifact.
+func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) error {
+	ctx := rpcContext(r)
 	version, queue, err := ah.findJobOutput(ctx, r.PathValue("job_id"), r.PathValue("artifact"))
 	if err != nil {
-		writeError(w, err)
-		return
+		return err
 	}
 	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
 	content, err := ah.openContent(ctx, version, &pb.ReadContentRequest{Artifact: ref, AsQueue: queue})
 	if err != nil {
-		writeError(w, err)
-		return
+		return err
 	}
 	m := content.Manifest()
 	if m.Entries[0].Dir {
-		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot download the directory %s as a single file", m.Name()).
-			Hint("to download a directory, use llmos data pull"))
-		return
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot download the directory %s as a single file", m.Name()).
+			Hint("to download a directory, use llmos data pull")
 	}
-	w.Header().Set("ETag", `"`+jobspec.FormatArtifact(ref)+`"`)
-	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": m.Name()}))
-	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Length", strconv.FormatInt(m.TotalSize(), 10))
-	_, _ = io.Copy(deadlineWriter{w, http.NewResponseController(w)}, dirtree.OpenFile(content, 0)) // the client detects a short body
+	out := startDownload(w, jobspec.FormatArtifact(ref), m.Name(), "application/octet-stream")
+	_, _ = io.Copy(out, dirtree.OpenFile(content, 0)) // the client detects a short body
+	return nil
 }
 
 // openContent opens the version that base names, with the caller's rights.
@@ -78,14 +89,10 @@ func (ah *apiHandler) openContent(ctx context.Context, v *pb.ArtifactVersion, ba
 // findJobOutput returns the latest version of the artifact that rank 0 of the job published, and
 // the queue to read it as. If artifact is empty, the job must have exactly one output.
 func (ah *apiHandler) findJobOutput(ctx context.Context, name, artifact string) (*pb.ArtifactVersion, string, error) {
-	found, err := ah.services.CallUnary(ctx, pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.GetJobRequest{JobId: name})
-		return nil
-	})
+	view, err := ah.cluster().GetJob(ctx, &pb.GetJobRequest{JobId: name})
 	if err != nil {
 		return nil, "", err
 	}
-	view := found.(*pb.JobView)
 	job := view.GetJob()
 	if artifact == "" {
 		artifact = soleOutputName(job)

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 // This file makes LocalInvoker a grpc.ClientConnInterface, so that an HTTP handler can use the
@@ -21,6 +23,10 @@ func (l *LocalInvoker) Invoke(ctx context.Context, method string, req, reply any
 	}
 	proto.Merge(reply.(proto.Message), resp)
 	return nil
+}
+
+func (ah *apiHandler) cluster() pb.ClusterServiceClient {
+	return pb.NewClusterServiceClient(ah.services)
 }
 
 // copyFrom returns a function that fills a handler's request from req.

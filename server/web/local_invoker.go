@@ -2,7 +2,6 @@ package web
 
 import (
 	"context"
-	"fmt"
 	"io"
 
 	"google.golang.org/grpc"
@@ -72,9 +71,9 @@ func (r *teeRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 
 // CallUnary calls the unary method with the given full name. read fills in the request.
 func (l *LocalInvoker) CallUnary(ctx context.Context, name string, read func(proto.Message) error) (proto.Message, error) {
-	m, err := l.findMethod(name)
-	if err != nil || m.unary == nil {
-		return nil, methodLookupError(name, err)
+	m := l.methods[name]
+	if m.unary == nil {
+		return nil, methodLookupError(name)
 	}
 	ctx = grpc.NewContextWithServerTransportStream(ctx, localTransportStream(name))
 	resp, err := m.unary.Handler(m.impl, ctx, func(in any) error { return readWithinLimits(in, read) }, l.runUnaryInterceptors)
@@ -124,9 +123,9 @@ func (l *LocalInvoker) CallBidiStream(ctx context.Context, name string, read, se
 }
 
 func (l *LocalInvoker) callStream(ctx context.Context, name string, bidi bool, read, send func(proto.Message) error) error {
-	m, err := l.findMethod(name)
-	if err != nil || m.stream == nil || m.stream.ClientStreams != bidi {
-		return methodLookupError(name, err)
+	m := l.methods[name]
+	if m.stream == nil || m.stream.ClientStreams != bidi {
+		return methodLookupError(name)
 	}
 	info := &grpc.StreamServerInfo{FullMethod: name, IsServerStream: true, IsClientStream: bidi}
 	handler := m.stream.Handler
@@ -138,19 +137,8 @@ func (l *LocalInvoker) callStream(ctx context.Context, name string, bidi bool, r
 	return handler(m.impl, &localServerStream{ctx: ctx, read: read, send: send})
 }
 
-func (l *LocalInvoker) findMethod(name string) (registeredMethod, error) {
-	m, known := l.methods[name]
-	if !known {
-		return m, fmt.Errorf("no gRPC service implements this method")
-	}
-	return m, nil
-}
-
-func methodLookupError(name string, err error) error {
-	if err == nil {
-		err = fmt.Errorf("the call type (unary or streaming) does not match the method")
-	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot call %s: %w", name, err)
+func methodLookupError(name string) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot call %s: no gRPC service implements this method with this call type", name)
 }
 
 // localServerStream implements grpc.ServerStream for an in-process call.

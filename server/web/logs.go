@@ -69,10 +69,8 @@ func (ah *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 			lines.Filter = find
 			out = lines
 		}
-		err := ah.services.CallServerStream(ctx, a.route.fullMethod, func(m proto.Message) error {
-			proto.Merge(m, req)
-			return nil
-		}, func(m proto.Message) error { return out.Print("", m.(*pb.LogChunk)) })
+		send := func(m proto.Message) error { return out.Print("", m.(*pb.LogChunk)) }
+		err := ah.services.CallServerStream(ctx, a.route.fullMethod, copyFrom(req), send)
 		if closed := out.Close(); err == nil {
 			err = closed
 		}
@@ -109,14 +107,8 @@ func (ah *apiHandler) parseLogRequest(a *apiRequest, req *pb.ReadLogsRequest, cu
 }
 
 func (ah *apiHandler) getJob(a *apiRequest, name string, stale bool) (*pb.Job, error) {
-	found, err := ah.services.CallUnary(rpcContext(a.Request), pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.GetJobRequest{JobId: name, Stale: stale})
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return found.(*pb.JobView).GetJob(), nil
+	view, err := ah.cluster().GetJob(rpcContext(a.Request), &pb.GetJobRequest{JobId: name, Stale: stale})
+	return view.GetJob(), err
 }
 
 // textLogWriter writes plain-text log output to a stream.

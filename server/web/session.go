@@ -221,10 +221,8 @@ func (ah *apiHandler) redeemLoginLink(r *http.Request, code string) (g browserSe
 	}
 	g = browserSession{userID: known.Person, memberID: browserMemberPrefix + strings.ToLower(rand.Text()), expiresAt: ah.src.Now().Add(sessionTTL)}
 	ctx := transport.ContextWithPeer(rpcContext(r), transport.AuthInfo{}, remoteAddr(r.RemoteAddr))
-	_, err = ah.services.CallUnary(ctx, pb.JoinService_Join_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.JoinRequest{TokenId: token.ID, Secret: token.Secret, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: g.memberID, CsrDer: csr})
-		return nil
-	})
+	req := &pb.JoinRequest{TokenId: token.ID, Secret: token.Secret, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: g.memberID, CsrDer: csr}
+	_, err = pb.NewJoinServiceClient(ah.services).Join(ctx, req)
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED {
 		return g, used
 	}

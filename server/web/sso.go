@@ -246,14 +246,11 @@ func (ah *apiHandler) loginWithIDToken(ctx context.Context, idToken, accessToken
 	if err != nil {
 		return g, err
 	}
-	reply, err := ah.services.CallUnary(ctx, pb.LoginService_Login_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.LoginRequest{IdToken: idToken, AccessToken: accessToken, CsrDer: csr})
-		return nil
-	})
+	req := &pb.LoginRequest{IdToken: idToken, AccessToken: accessToken, CsrDer: csr}
+	login, err := pb.NewLoginServiceClient(ah.services).Login(ctx, req)
 	if err != nil {
 		return g, err
 	}
-	login := reply.(*pb.LoginResponse)
 	if len(login.Roles) == 0 {
 		return g, deniedf("you signed in as %s, but you have no role in this cluster", login.Name).
 			Hint("ask an administrator to add you to your team's group, or to run llmos user role %s member --queue QUEUE; then sign in again", login.Name)

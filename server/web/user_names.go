@@ -7,8 +7,6 @@ import (
 	"slices"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/proto"
-
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -21,15 +19,11 @@ func (ah *apiHandler) serveUserNames(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(rpcContext(r), callTimeout)
 	defer cancel()
-	found, err := ah.services.CallUnary(ctx, pb.AccessService_ListPeople_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.ListPeopleRequest{NameIds: ids})
-		return nil
-	})
+	resp, err := pb.NewAccessServiceClient(ah.services).ListPeople(ctx, &pb.ListPeopleRequest{NameIds: ids})
 	if err != nil {
 		writeError(w, err)
 		return
 	}
-	resp := found.(*pb.ListPeopleResponse)
 	if resp.Names == nil {
 		resp.Names = map[string]string{}
 	}

@@ -2,71 +2,48 @@ package web
 
 import (
 	"cmp"
-	"context"
-	"mime"
+	"fmt"
 	"net/http"
 	"strconv"
-
-	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/volumes"
-	"llmos/transport"
 	"llmos/transport/dirtree"
 )
 
 // serveVolumeFiles serves a stored version of a volume as a tar archive.
-func (ah *apiHandler) serveVolumeFiles(w http.ResponseWriter, r *http.Request) {
-	who, _ := transport.PeerIdentity(r.Context())
-	release, err := ah.streams.acquire(who.MemberID)
+func (ah *apiHandler) serveVolumeFiles(w http.ResponseWriter, r *http.Request) error {
+	number, err := strconv.ParseUint(cmp.Or(r.URL.Query().Get("version"), "0"), 10, 64)
 	if err != nil {
-		writeError(w, err)
-		return
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the version must be a number").At("version", 0)
 	}
-	defer release()
-	ctx, cancel := context.WithCancel(rpcContext(r))
-	defer cancel()
-	name, version, tree, err := ah.openVolume(ctx, r)
+	ctx := rpcContext(r)
+	list, err := ah.cluster().ListVolumes(ctx, &pb.ListVolumesRequest{Name: r.PathValue("name"), Queue: r.URL.Query().Get("queue")})
 	if err != nil {
-		writeError(w, err)
-		return
+		return err
 	}
-	w.Header().Set("ETag", `"`+name+"@"+strconv.FormatUint(version, 10)+`"`)
-	w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name + ".tar"}))
-	w.Header().Set("Content-Type", "application/x-tar")
+	version, err := volumes.SelectVersion(list.Volumes[0], number)
+	if err != nil {
+		return err
+	}
+	tree := &dirtree.Tree{}
+	if version != nil {
+		ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
+		content, err := ah.openContent(ctx, version, &pb.ReadContentRequest{Artifact: ref, Index: list.Index})
+		if err == nil {
+			tree, err = dirtree.ReadVolume(content)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	tree = tree.SubDir(taskconventions.VolumeDataDir)
-	tree.Name = name
-	if tree.WriteTar(deadlineWriter{w, http.NewResponseController(w)}) != nil {
+	tree.Name = list.Volumes[0].Volume.Definition.Name
+	out := startDownload(w, fmt.Sprintf("%s@%d", tree.Name, version.GetVersion()), tree.Name+".tar", "application/x-tar")
+	if tree.WriteTar(out) != nil {
 		panic(http.ErrAbortHandler) // the length is unknown, so only a broken connection shows the failure
 	}
-}
-
-// openVolume returns the name of the volume that r selects, and the number and the files of the version.
-func (ah *apiHandler) openVolume(ctx context.Context, r *http.Request) (name string, number uint64, tree *dirtree.Tree, err error) {
-	number, err = strconv.ParseUint(cmp.Or(r.URL.Query().Get("version"), "0"), 10, 64)
-	if err != nil {
-		return "", 0, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the version must be a number").At("version", 0)
-	}
-	found, err := ah.services.CallUnary(ctx, pb.ClusterService_ListVolumes_FullMethodName, func(m proto.Message) error {
-		proto.Merge(m, &pb.ListVolumesRequest{Name: r.PathValue("name"), Queue: r.URL.Query().Get("queue")})
-		return nil
-	})
-	if err != nil {
-		return "", 0, nil, err
-	}
-	list := found.(*pb.ListVolumesResponse)
-	view := list.Volumes[0]
-	name = view.Volume.Definition.Name
-	version, err := volumes.SelectVersion(view, number)
-	if err != nil || version == nil {
-		return name, 0, &dirtree.Tree{}, err
-	}
-	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
-	content, err := ah.openContent(ctx, version, &pb.ReadContentRequest{Artifact: ref, Index: list.Index})
-	if err == nil {
-		tree, err = dirtree.ReadVolume(content)
-	}
-	return name, version.Version, tree, err
+	return nil
 }
