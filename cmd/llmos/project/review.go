@@ -6,21 +6,16 @@ import (
 	"maps"
 	"os"
 	"path"
-	"runtime"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 
+	"llmos/transport/chunk"
 	"llmos/transport/dirtree"
 )
 
 // This file has the checks that need the complete listing of a snapshot.
 
-const (
-	lfsPointerPrefix = "version https://git-lfs.github.com/spec/v1"
-	maxReaders       = 8
-)
+const lfsPointerPrefix = "version https://git-lfs.github.com/spec/v1"
 
 // omittedLink is a link that a snapshot omits, because its target is excluded.
 type omittedLink struct {
@@ -65,19 +60,12 @@ const (
 // inspectFiles returns the kind of each entry's content. It reads only small files.
 func (s *selector) inspectFiles(entries []*dirtree.ListedEntry) []contentKind {
 	kinds := make([]contentKind, len(entries))
-	var next atomic.Int64
-	var readers sync.WaitGroup
-	for range min(runtime.GOMAXPROCS(0), maxReaders) {
-		readers.Go(func() {
-			buffer := make([]byte, maxKeyFileBytes)
-			for i := int(next.Add(1) - 1); i < len(entries) && s.ctx.Err() == nil; i = int(next.Add(1) - 1) {
-				if e := entries[i]; e.Size > 0 && mayContainCredential(e.Path, e.Size) {
-					kinds[i] = inspectFile(e, buffer[:e.Size])
-				}
-			}
-		})
-	}
-	readers.Wait()
+	_ = chunk.ForEachParallel(s.ctx, len(entries), func(i int, buffer []byte) error { // List reports a cancellation
+		if e := entries[i]; e.Size > 0 && mayContainCredential(e.Path, e.Size) {
+			kinds[i] = inspectFile(e, buffer[:e.Size])
+		}
+		return nil
+	})
 	return kinds
 }
 

@@ -50,18 +50,23 @@ func DataCommand(a *clibase.App) *cobra.Command {
 	return cmd
 }
 
-// asQueueFlag is the --as-queue flag, which selects the queue whose artifacts a command can access.
-type asQueueFlag struct{ Queue string }
+// dataFlags holds the flags that most subcommands of `llmos data` share.
+type dataFlags struct {
+	conn    clibase.ConnectionFlags
+	output  clibase.OutputFormat
+	asQueue string // selects the queue whose artifacts the command can access
+}
 
-func (q *asQueueFlag) addFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&q.Queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\", or a queue in which you have the permission)")
+func (f *dataFlags) addFlags(cmd *cobra.Command) {
+	f.conn.AddFlags(cmd)
+	f.output.AddFlag(cmd)
+	cmd.Flags().StringVar(&f.asQueue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` "+
+		"(default: the queue named \"default\", or a queue in which you have the permission)")
 	clibase.BindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
 }
 
 func dataListCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var f clibase.OutputFormat
-	var as asQueueFlag
+	var f dataFlags
 	var internal bool
 	cmd := &cobra.Command{
 		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact",
@@ -70,14 +75,14 @@ func dataListCommand(a *clibase.App) *cobra.Command {
 artifact, newest first.`,
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
+			return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
 				name := strings.TrimPrefix(strings.Join(args, ""), jobspec.ArtifactScheme)
-				list, err := listAllPages(ctx, s, &pb.ListArtifactsRequest{Name: name, AsQueue: as.Queue, Internal: internal})
+				list, err := listAllPages(ctx, s, &pb.ListArtifactsRequest{Name: name, AsQueue: f.asQueue, Internal: internal})
 				if err != nil {
 					return err
 				}
-				if f.JSON || name == "" {
-					return a.PrintResult(&f, list, func() { showArtifacts(a, list, internal) })
+				if f.output.JSON || name == "" {
+					return a.PrintResult(&f.output, list, func() { showArtifacts(a, list, internal) })
 				}
 				clibase.ReplaceUserIDs(ctx, s, list.Artifacts[0].Versions, func(v *pb.ArtifactVersion) *string { return &v.User })
 				a.PrintTable(artifactVersionTable(a, list.Artifacts[0], clibase.FetchNodeNames(ctx, s)))
@@ -85,9 +90,7 @@ artifact, newest first.`,
 			})
 		},
 	}
-	c.AddFlags(cmd)
-	f.AddFlag(cmd)
-	as.addFlag(cmd)
+	f.addFlags(cmd)
 	cmd.Flags().BoolVar(&internal, "internal", false, "also list what llmos stores for jobs: code, environments, written files and weights")
 	return cmd
 }
@@ -100,28 +103,26 @@ func describeRecord(name string, version uint64, array string) string {
 	return fmt.Sprintf("%s@%d", name, version)
 }
 
-// changeArtifact applies a metadata change to the named artifact version and prints the version
+// change applies a metadata change to the named artifact version and prints the version
 // followed by done.
-func changeArtifact(a *clibase.App, cmd *cobra.Command, c *clibase.ConnectionFlags, f *clibase.OutputFormat, change *pb.ChangeArtifact,
-	name, done string) error {
+func (f *dataFlags) change(a *clibase.App, cmd *cobra.Command, change *pb.ChangeArtifact, name, done string) error {
 	ref, err := parseArtifactArg(name)
 	if err != nil {
 		return err
 	}
 	change.Artifact = ref
-	return a.WithSession(cmd, c, func(ctx context.Context, s *clibase.Session) error {
+	change.AsQueue = f.asQueue
+	return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
 		resp, err := s.ChangeArtifact(ctx, &pb.ChangeArtifactRequest{Change: change})
 		if err != nil {
 			return err
 		}
-		return a.PrintResult(f, resp, func() { a.Printf("%s %s\n", describeRecord(ref.Name, resp.Version, resp.ArrayJobId), done) })
+		return a.PrintResult(&f.output, resp, func() { a.Printf("%s %s\n", describeRecord(ref.Name, resp.Version, resp.ArrayJobId), done) })
 	})
 }
 
 func dataTagCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var f clibase.OutputFormat
-	var as asQueueFlag
+	var f dataFlags
 	var drop bool
 	cmd := &cobra.Command{
 		Use: "tag NAME[:TAG|@VERSION] TAG...", Short: "Add or remove tags on an artifact version", Args: clibase.RequireArgCount(2, -1, "an artifact and at least one tag"),
@@ -129,25 +130,21 @@ func dataTagCommand(a *clibase.App) *cobra.Command {
 to the version that you name. Use --drop to remove tags.`,
 		Example: "  llmos data tag llama@7 prod\n  llmos data tag --drop llama old",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change, done := &pb.ChangeArtifact{AsQueue: as.Queue, Tags: args[1:]}, "is now tagged "+humanize.JoinWithAnd(args[1:])
+			change, done := &pb.ChangeArtifact{Tags: args[1:]}, "is now tagged "+humanize.JoinWithAnd(args[1:])
 			if drop {
 				change.Tags, change.DropTags, done = nil, args[1:],
 					"and all other versions are no longer tagged "+humanize.JoinWithAnd(args[1:])
 			}
-			return changeArtifact(a, cmd, &c, &f, change, args[0], done)
+			return f.change(a, cmd, change, args[0], done)
 		},
 	}
-	c.AddFlags(cmd)
-	f.AddFlag(cmd)
-	as.addFlag(cmd)
+	f.addFlags(cmd)
 	cmd.Flags().BoolVar(&drop, "drop", false, "remove the tags instead of adding them")
 	return cmd
 }
 
 func dataPinCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var f clibase.OutputFormat
-	var as asQueueFlag
+	var f dataFlags
 	var copies int32
 	var reason string
 	cmd := &cobra.Command{
@@ -157,40 +154,32 @@ func dataPinCommand(a *clibase.App) *cobra.Command {
 --copies to set how many nodes store the version.`,
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change := &pb.ChangeArtifact{AsQueue: as.Queue, Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
-			return changeArtifact(a, cmd, &c, &f, change, args[0], "is now pinned")
+			change := &pb.ChangeArtifact{Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
+			return f.change(a, cmd, change, args[0], "is now pinned")
 		},
 	}
-	c.AddFlags(cmd)
-	f.AddFlag(cmd)
-	as.addFlag(cmd)
+	f.addFlags(cmd)
 	cmd.Flags().Int32Var(&copies, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
 	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for the pin, for users who try to delete the version")
 	return cmd
 }
 
 func dataUnpinCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var f clibase.OutputFormat
-	var as asQueueFlag
+	var f dataFlags
 	cmd := &cobra.Command{
 		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted",
 		Args:    clibase.RequireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.Queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
+			return f.change(a, cmd, &pb.ChangeArtifact{Unpin: true}, args[0], "is now unpinned and can be deleted")
 		},
 	}
-	c.AddFlags(cmd)
-	f.AddFlag(cmd)
-	as.addFlag(cmd)
+	f.addFlags(cmd)
 	return cmd
 }
 
 func dataShareCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var f clibase.OutputFormat
-	var as asQueueFlag
+	var f dataFlags
 	var queue string
 	cmd := &cobra.Command{
 		Use: "share NAME", Short: "Set which queue's jobs can use an artifact", Args: clibase.RequireArgCount(1, 1, "one artifact"),
@@ -206,20 +195,16 @@ versions of the artifact.`,
 			if queue != "" {
 				done = "and all other versions are now restricted to jobs in queue " + queue
 			}
-			return changeArtifact(a, cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.Queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
+			return f.change(a, cmd, &pb.ChangeArtifact{Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
 		},
 	}
-	c.AddFlags(cmd)
-	f.AddFlag(cmd)
-	as.addFlag(cmd)
+	f.addFlags(cmd)
 	cmd.Flags().StringVar(&queue, "queue", "", "restrict the artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
 	return cmd
 }
 
 func dataUsageCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var as asQueueFlag
-	var format clibase.OutputFormat
+	var f dataFlags
 	cmd := &cobra.Command{
 		Use: "du", Short: "Show the disk usage of artifacts and volumes", Args: clibase.RequireArgCount(0, 0, "no arguments"),
 		Long: `Show the disk usage of the artifacts that you can access, by artifact and by node. If you can
@@ -232,8 +217,8 @@ Checkpoints and the rounds of jobs that train across sites belong to their jobs,
 To see the size of a job's rounds, run llmos why JOB.`,
 		Example: "  llmos data du",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.WithSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
-				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: as.Queue, Internal: true})
+			return a.WithSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
+				list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.asQueue, Internal: true})
 				if err != nil {
 					return err
 				}
@@ -248,13 +233,13 @@ To see the size of a job's rounds, run llmos why JOB.`,
 				clibase.ReplaceUserIDs(ctx, s, list.Artifacts, func(v *pb.ArtifactView) *string { return &v.Artifact.Owner })
 				used := computeDiskUsage(ctx, list.Artifacts, func(ctx context.Context, v *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error) {
 					exact := &pb.ArtifactRef{Name: v.Artifact, Version: v.Version, ManifestSha256: v.ManifestSha256}
-					req := &pb.ReadContentRequest{Artifact: exact, AsQueue: as.Queue, Index: list.Index, Files: true}
+					req := &pb.ReadContentRequest{Artifact: exact, AsQueue: f.asQueue, Index: list.Index, Files: true}
 					return clienttransfer.FetchFingerprints(ctx, s.ClusterServiceClient, req)
 				})
 				if used.Volumes, err = fetchVolumeUsage(ctx, s); err != nil {
 					return err
 				}
-				if format.JSON {
+				if f.output.JSON {
 					return a.PrintJSONValue(used)
 				}
 				showDataUsage(a, used, nodes)
@@ -263,8 +248,6 @@ To see the size of a job's rounds, run llmos why JOB.`,
 			})
 		},
 	}
-	format.AddFlag(cmd)
-	c.AddFlags(cmd)
-	as.addFlag(cmd)
+	f.addFlags(cmd)
 	return cmd
 }

@@ -1,7 +1,6 @@
 package datacmd
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -22,9 +21,7 @@ import (
 
 // dataRemoveFlags holds the flags of `llmos data rm`.
 type dataRemoveFlags struct {
-	conn      clibase.ConnectionFlags
-	output    clibase.OutputFormat
-	as        asQueueFlag
+	dataFlags
 	olderThan clibase.AgeFlag
 	match     string
 	user      string
@@ -83,9 +80,7 @@ The output of a job array is selected and kept as a whole. Only NAME@VERSION del
 			})
 		},
 	}
-	o.conn.AddFlags(cmd)
-	o.output.AddFlag(cmd)
-	o.as.addFlag(cmd)
+	o.addFlags(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&o.all, "all", false, "delete the artifact and all its versions; with --match or --older-than, also delete tagged versions")
 	f.StringVar(&o.match, "match", "", "delete your versions of the artifacts whose names match `PATTERN`, in which * does not match /")
@@ -132,7 +127,7 @@ func (f *dataRemoveFlags) remove(ctx context.Context, s *clibase.Session, ref *p
 	all bool) (*pb.RemoveArtifactResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
-	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.as.Queue})
+	return s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: f.asQueue})
 }
 
 func removeNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags, ref *pb.ArtifactRef) error {
@@ -163,7 +158,7 @@ func removeNamedArtifact(ctx context.Context, a *clibase.App, s *clibase.Session
 
 // findNamedVersions returns an artifact with only the versions that ref and --all select.
 func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *clibase.Session, ref *pb.ArtifactRef) (*pb.ArtifactView, error) {
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: f.as.Queue, ReportUse: true})
+	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: f.asQueue, ReportUse: true})
 	if err != nil {
 		return nil, err
 	}
@@ -175,26 +170,15 @@ func (f *dataRemoveFlags) findNamedVersions(ctx context.Context, s *clibase.Sess
 	if f.all {
 		return view, nil
 	}
-	tagged := FindArtifactVersion(view, &pb.ArtifactRef{Tag: ref.Tag})
-	if arrayoutput.IsNamedBy(ref, tagged) {
-		isOther := func(v *pb.ArtifactVersion) bool { return arrayoutput.ID(v) != arrayoutput.ID(tagged) }
-		view.Versions = slices.DeleteFunc(view.Versions, isOther)
-		return view, nil
-	}
-	view.Versions = slices.DeleteFunc(view.Versions, func(v *pb.ArtifactVersion) bool {
-		if ref.Tag != "" {
-			return v != tagged
-		}
-		if ref.Version != 0 {
-			return v.Version != ref.Version
-		}
-		return !bytes.HasPrefix(v.ManifestSha256, ref.ManifestSha256)
-	})
-	if len(view.Versions) == 0 {
+	named := FindArtifactVersion(view, ref) // versions with equal content resolve to the newest
+	if named == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "artifact %s has no such version", ref.Name).
 			Hint("to list the versions, run: llmos data ls %s", ref.Name)
 	}
-	view.Versions = view.Versions[:1] // versions with equal content resolve to the newest
+	view.Versions = slices.DeleteFunc(view.Versions, func(v *pb.ArtifactVersion) bool {
+		isOfOutput := arrayoutput.IsNamedBy(ref, named) && arrayoutput.ID(v) == arrayoutput.ID(named)
+		return v != named && !isOfOutput
+	})
 	return view, nil
 }
 
@@ -220,15 +204,12 @@ func describeOthersData(ctx context.Context, a *clibase.App, s *clibase.Session,
 		return "", nil
 	}
 	slices.Sort(users)
+	users = slices.Compact(users)
 	var names []*string
-	for _, id := range slices.Compact(users) {
-		names = append(names, &id)
+	for i := range users {
+		names = append(names, &users[i])
 	}
 	clibase.ReplaceUserIDs(ctx, s, names, func(name *string) *string { return name })
-	users = nil
-	for _, name := range names {
-		users = append(users, *name)
-	}
 	what := fmt.Sprintf("%s@%d", ref.Name, view.Versions[0].Version)
 	if f.all {
 		what = "all versions of artifact " + ref.Name
@@ -279,7 +260,7 @@ func (f *dataRemoveFlags) matchesName(name string) bool {
 func selectVersions(ctx context.Context, a *clibase.App, s *clibase.Session, f *dataRemoveFlags) (removals []*versionRemoval, err error) {
 	ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 	defer cancel()
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.as.Queue, ReportUse: true, Internal: f.internal})
+	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{AsQueue: f.asQueue, ReportUse: true, Internal: f.internal})
 	if err != nil {
 		return nil, err
 	}

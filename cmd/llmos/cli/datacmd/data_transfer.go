@@ -1,6 +1,7 @@
 package datacmd
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -30,7 +31,7 @@ const transferRedrawInterval = 100 * time.Millisecond
 
 // dataPushFlags holds the flags of `llmos data push`.
 type dataPushFlags struct {
-	asQueueFlag
+	dataFlags
 	queue, sourceURL string
 	secret           string
 	sha256           sha256Flag
@@ -39,8 +40,6 @@ type dataPushFlags struct {
 }
 
 func dataPushCommand(a *clibase.App) *cobra.Command {
-	var c clibase.ConnectionFlags
-	var f clibase.OutputFormat
 	var p dataPushFlags
 	cmd := &cobra.Command{
 		Use: "push PATH NAME[:TAG]", Short: "Upload a file or directory as a new artifact version",
@@ -76,11 +75,9 @@ a cluster operator, the S3 objects must be public.`,
 			}
 			return clibase.RequireArgCount(2, 2, "a file or directory, and an artifact name")(cmd, args)
 		},
-		RunE: func(cmd *cobra.Command, args []string) error { return pushArtifact(cmd.Context(), a, &c, &f, &p, args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return pushArtifact(cmd.Context(), a, &p, args) },
 	}
-	c.AddFlags(cmd)
-	f.AddFlag(cmd)
-	p.addFlag(cmd)
+	p.addFlags(cmd)
 	cmd.Flags().StringVar(&p.queue, "queue", "",
 		"give a new artifact to `QUEUE` and its child queues; / shares it with all queues (default: your default queue)")
 	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS, S3 or Hugging Face `URL` instead of uploading local files")
@@ -91,8 +88,7 @@ a cluster operator, the S3 objects must be public.`,
 	return cmd
 }
 
-func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlags, f *clibase.OutputFormat, p *dataPushFlags,
-	args []string) error {
+func pushArtifact(ctx context.Context, a *clibase.App, p *dataPushFlags, args []string) error {
 	ref, err := parseArtifactArg(args[len(args)-1])
 	if err != nil {
 		return err
@@ -100,20 +96,20 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 	if ref.Version != 0 || len(ref.ManifestSha256) > 0 {
 		return clibase.InvalidInputf("cannot push to %s: artifact versions are immutable", args[len(args)-1]).Hint("push to %s or %s:TAG; llmos numbers the new version", ref.Name, ref.Name)
 	}
-	s, err := a.OpenSession(ctx, c)
+	s, err := a.OpenSession(ctx, &p.conn)
 	if err != nil {
 		return err
 	}
 	defer s.SaveAndClose()
-	if err := s.CheckReachable(ctx, c.Timeout); err != nil {
+	if err := s.CheckReachable(ctx, p.conn.Timeout); err != nil {
 		return err
 	}
-	if err := checkArtifactQueue(ctx, s, c.Timeout, ref.Name, p.asQueueFlag.Queue, p.queue); err != nil {
+	if err := checkArtifactQueue(ctx, s, p.conn.Timeout, ref.Name, p.asQueue, p.queue); err != nil {
 		return err
 	}
 	bar := NewTransferProgressBar(a)
 	defer bar.Clear()
-	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueueFlag.Queue, Queue: p.queue, Copies: p.replicaCount}
+	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueue, Queue: p.queue, Copies: p.replicaCount}
 	if req.Queue == "" && req.AsQueue == "" {
 		req.Queue = s.ContextQueue()
 	}
@@ -134,7 +130,8 @@ func pushArtifact(ctx context.Context, a *clibase.App, c *clibase.ConnectionFlag
 		return s.DiagnoseError(err)
 	}
 	bar.Clear()
-	if err := a.PrintResult(f, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) }); err != nil || len(unreadable) == 0 {
+	err = a.PrintResult(&p.output, resp, func() { a.Printf("%s@%d\n", ref.Name, resp.Version) })
+	if err != nil || len(unreadable) == 0 {
 		return err
 	}
 	return clibase.InvalidInputf("%s@%d lacks %s, and has no tag", ref.Name, resp.Version,
@@ -315,7 +312,7 @@ func FindArtifactVersion(view *pb.ArtifactView, ref *pb.ArtifactRef) *pb.Artifac
 		if number > 0 && v.Version != number || number == 0 && ref.Tag != "" {
 			continue
 		}
-		if len(ref.ManifestSha256) <= len(v.ManifestSha256) && string(v.ManifestSha256[:len(ref.ManifestSha256)]) == string(ref.ManifestSha256) {
+		if bytes.HasPrefix(v.ManifestSha256, ref.ManifestSha256) {
 			return v
 		}
 	}

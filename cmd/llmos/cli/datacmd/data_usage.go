@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 
+	"golang.org/x/sync/errgroup"
+
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/clienttransfer"
 )
@@ -39,56 +41,51 @@ func computeDiskUsage(ctx context.Context, list []*pb.ArtifactView, files func(c
 	u := &diskUsage{Artifacts: []artifactUsage{}, Nodes: map[string]int64{}}
 	known := u.fetchFileLists(ctx, list, files)
 	artifacts := map[clienttransfer.FileFingerprint]int{} // number of artifacts that contain each file
-	placed := map[string]map[clienttransfer.FileFingerprint]bool{}
+	placed := map[placedFile]bool{}
 	distinct := make([]map[clienttransfer.FileFingerprint]bool, len(list))
 	for i, v := range list {
+		a := artifactUsage{Name: v.GetArtifact().GetName(), Owner: v.GetArtifact().GetOwner(), Versions: len(v.Versions)}
 		distinct[i] = map[clienttransfer.FileFingerprint]bool{}
+		onDisks := map[placedFile]bool{}
 		for _, one := range v.Versions {
 			for _, f := range known[string(one.ManifestSha256)] {
-				if !distinct[i][f] {
-					distinct[i][f] = true
-					artifacts[f]++
+				distinct[i][f] = true
+				for _, node := range one.NodeIds {
+					onDisks[placedFile{node, f}] = true
 				}
 			}
 		}
-	}
-	for i, v := range list {
-		a := artifactUsage{Name: v.GetArtifact().GetName(), Owner: v.GetArtifact().GetOwner(), Versions: len(v.Versions)}
 		for f := range distinct[i] {
-			if artifacts[f] > 1 {
-				a.Shared += f.Size
-			} else {
-				a.Own += f.Size
-			}
+			artifacts[f]++
 		}
-		onDisks := map[string]map[clienttransfer.FileFingerprint]bool{}
-		for _, one := range v.Versions {
-			for _, node := range one.NodeIds {
-				for _, f := range known[string(one.ManifestSha256)] {
-					a.Disks += sizeIfNewOnNode(onDisks, node, f)
-					u.Nodes[node] += sizeIfNewOnNode(placed, node, f)
-				}
-			}
+		for f := range onDisks {
+			a.Disks += f.Size
+			placed[f] = true
 		}
 		u.Artifacts = append(u.Artifacts, a)
+	}
+	for i, files := range distinct {
+		for f := range files {
+			if artifacts[f] > 1 {
+				u.Artifacts[i].Shared += f.Size
+			} else {
+				u.Artifacts[i].Own += f.Size
+			}
+		}
 	}
 	for f := range artifacts {
 		u.Total += f.Size
 	}
+	for f := range placed {
+		u.Nodes[f.node] += f.Size
+	}
 	return u
 }
 
-// sizeIfNewOnNode records f on node and returns the file's size, or 0 if f was already recorded
-// there.
-func sizeIfNewOnNode(placed map[string]map[clienttransfer.FileFingerprint]bool, node string, f clienttransfer.FileFingerprint) int64 {
-	if placed[node] == nil {
-		placed[node] = map[clienttransfer.FileFingerprint]bool{}
-	}
-	if placed[node][f] {
-		return 0
-	}
-	placed[node][f] = true
-	return f.Size
+// placedFile is a file on one node.
+type placedFile struct {
+	node string
+	clienttransfer.FileFingerprint
 }
 
 // fetchFileLists fetches the file lists of all versions concurrently and returns the lists by
@@ -96,23 +93,17 @@ func sizeIfNewOnNode(placed map[string]map[clienttransfer.FileFingerprint]bool, 
 func (u *diskUsage) fetchFileLists(ctx context.Context, list []*pb.ArtifactView, files func(context.Context, *pb.ArtifactVersion) ([]clienttransfer.FileFingerprint, error)) map[string][]clienttransfer.FileFingerprint {
 	known := map[string][]clienttransfer.FileFingerprint{}
 	var mu sync.Mutex
-	var all sync.WaitGroup
-	slots := make(chan struct{}, maxConcurrentManifestFetches)
+	var all errgroup.Group
+	all.SetLimit(maxConcurrentManifestFetches)
+	asked := map[string]bool{}
 	for _, v := range list {
 		for _, one := range v.Versions {
 			digest := string(one.ManifestSha256)
-			mu.Lock()
-			_, asked := known[digest]
-			if !asked {
-				known[digest] = nil
-			}
-			mu.Unlock()
-			if asked || one.SizeBytes == 0 {
+			if asked[digest] || one.SizeBytes == 0 {
 				continue
 			}
-			slots <- struct{}{}
-			all.Go(func() {
-				defer func() { <-slots }()
+			asked[digest] = true
+			all.Go(func() error {
 				got, err := files(ctx, one)
 				mu.Lock()
 				defer mu.Unlock()
@@ -123,9 +114,10 @@ func (u *diskUsage) fetchFileLists(ctx context.Context, list []*pb.ArtifactView,
 					got = []clienttransfer.FileFingerprint{placeholder}
 				}
 				known[digest] = got
+				return nil
 			})
 		}
 	}
-	all.Wait()
+	_ = all.Wait() // no call fails
 	return known
 }

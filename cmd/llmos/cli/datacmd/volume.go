@@ -148,7 +148,11 @@ terminal, the command asks for confirmation.`,
 		if cmd.Flags().Changed("version") && *version == 0 {
 			return clibase.InvalidInputf("invalid --version 0").Hint("to list the versions, run: llmos volume ls %s", args[0])
 		}
-		return withVolume(a, cmd, &f, args[0], func(s *clibase.Session, view *pb.VolumeView, _ uint64) error {
+		return a.WithUntimedSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
+			view, _, err := getStoredVolume(ctx, a, s, f.conn.Timeout, args[0], f.selectedQueue(s))
+			if err != nil {
+				return err
+			}
 			d := view.Volume.Definition
 			what := "volume " + d.Name
 			if *version != 0 {
@@ -158,7 +162,7 @@ terminal, the command asks for confirmation.`,
 			if !*yes && clibase.CanPrompt(a.In, a.ErrTTY) && !clibase.PromptToContinue(a.In, a.MessageErrOut(), cost) {
 				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was not deleted", what)
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), f.conn.Timeout)
+			ctx, cancel := context.WithTimeout(ctx, f.conn.Timeout)
 			defer cancel()
 			resp, err := s.RemoveVolume(ctx, &pb.RemoveVolumeRequest{Name: d.Id, Version: *version})
 			if err != nil {
@@ -168,22 +172,6 @@ terminal, the command asks for confirmation.`,
 		})
 	}
 	return cmd
-}
-
-// withVolume calls do with a volume and the index of the state that it is from. Unlike WithSession, it sets
-// no time limit for do.
-func withVolume(a *clibase.App, cmd *cobra.Command, f *volumeFlags, name string,
-	do func(*clibase.Session, *pb.VolumeView, uint64) error) error {
-	s, err := a.OpenSession(cmd.Context(), &f.conn)
-	if err != nil {
-		return err
-	}
-	defer s.SaveAndClose()
-	view, index, err := getStoredVolume(cmd.Context(), a, s, f.conn.Timeout, name, f.selectedQueue(s))
-	if err == nil {
-		err = do(s, view, index)
-	}
-	return s.DiagnoseError(err)
 }
 
 const (

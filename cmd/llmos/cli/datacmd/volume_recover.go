@@ -52,15 +52,12 @@ have reconnected first, because they report the files that the backup lacks.`,
 		"after a restore, recover all volumes that you manage and whose newest known files are reachable")
 	cmd.Flags().BoolVarP(&f.yes, "yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := a.OpenSession(cmd.Context(), &f.conn)
-		if err != nil {
-			return err
-		}
-		defer s.SaveAndClose()
-		if f.all {
-			return s.DiagnoseError(recoverRestoredVolumes(cmd.Context(), a, s, &f))
-		}
-		return s.DiagnoseError(recoverVolume(cmd.Context(), a, s, &f, args[0]))
+		return a.WithUntimedSession(cmd, &f.conn, func(ctx context.Context, s *clibase.Session) error {
+			if f.all {
+				return recoverRestoredVolumes(ctx, a, s, &f)
+			}
+			return recoverVolume(ctx, a, s, &f, args[0])
+		})
 	}
 	return cmd
 }

@@ -41,20 +41,17 @@ You can replay the exported file with "llmos simulate --trace".`,
 			if kind != "json" && kind != "csv" {
 				return clibase.InvalidInputf("unknown format %q", kind).Hint("use json or csv").At("--format", 0)
 			}
-			s, err := a.OpenSession(cmd.Context(), &c)
-			if err != nil {
+			return a.WithUntimedSession(cmd, &c, func(ctx context.Context, s *clibase.Session) error {
+				found, out := false, simulate.NewHistoryWriter(a.Out, kind == "csv")
+				err := forEachFinishedJobPage(ctx, s, c.Timeout, func(records []simulate.HistoryRecord) error {
+					found = found || len(records) > 0
+					return out.Write(records)
+				})
+				if err == nil && !found {
+					a.Eprintf("no job has finished yet\n")
+				}
 				return err
-			}
-			defer s.SaveAndClose()
-			found, out := false, simulate.NewHistoryWriter(a.Out, kind == "csv")
-			err = forEachFinishedJobPage(cmd.Context(), s, c.Timeout, func(records []simulate.HistoryRecord) error {
-				found = found || len(records) > 0
-				return out.Write(records)
 			})
-			if err == nil && !found {
-				a.Eprintf("no job has finished yet\n")
-			}
-			return s.DiagnoseError(err)
 		},
 	}
 	c.AddFlags(cmd)
