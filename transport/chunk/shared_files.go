@@ -82,8 +82,9 @@ func (c *Content) linkSharedFiles(ctx context.Context, shared sharedFiles) error
 		}
 		c.inheritVerification(file, from, fromFile)
 		// With the checksums, later reads of the file need not compute the chunks' hashes.
-		for r, other := c.manifest.FileChunks(file), from.manifest.FileChunks(fromFile).From; r.From < r.To; r.From, other = r.From+1, other+1 {
-			c.checksums.set(r.From, from.ChunkChecksum(other))
+		mine, other := c.manifest.FileChunks(file), from.manifest.FileChunks(fromFile)
+		for i := range mine.To - mine.From {
+			c.checksums.set(mine.From+i, from.ChunkChecksum(other.From+i))
 		}
 		linked = append(linked, file)
 		return true
