@@ -57,6 +57,8 @@ func (it *treeItem) mayBeSideFile() bool {
 // nil if another rank has finished that save. The entry never replaces save as the primary entry.
 func (p *treePlanner) isWholeBefore(it, save *treeItem) bool {
 	switch {
+	case save == nil && p.isNextVersionOfSave(it):
+		return false
 	case it.Kind != savetree.Save:
 		return p.isSideFileWholeBefore(it)
 	case it.mayBeSideFile() && it.looksUnfinished():
@@ -72,6 +74,13 @@ func (p *treePlanner) isWholeBefore(it, save *treeItem) bool {
 	}
 	isMixed := it.probe.IncompleteReason != "" || it.probe.Overwriting
 	return !isMixed && !p.Announced[it.Path] && it.WrittenFiles > 0 && !it.isFarSmaller(p.expectedShape(it))
+}
+
+// isNextVersionOfSave reports whether an entry has a temporary form of the name of a stored save.
+func (p *treePlanner) isNextVersionOfSave(it *treeItem) bool {
+	return it.isTemporary() && slices.ContainsFunc(p.Index.Entries, func(e savetree.Entry) bool {
+		return e.Kind == savetree.Save && savetree.IsTemporaryNameOf(it.Path, e.Path)
+	})
 }
 
 // isUnfinishedSave reports whether an entry that looks unfinished belongs to the job's saves. save is as for

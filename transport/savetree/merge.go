@@ -176,7 +176,7 @@ func (s finishedSaves) ownerOf(e *Entry) *Entry {
 		return owner
 	}
 	for _, final := range s.byStep[e.Step] {
-		if isTemporaryNameOf(e.Path, final.Path) { // the finishing rank renamed the directory on its own node
+		if IsTemporaryNameOf(e.Path, final.Path) { // the finishing rank renamed the directory on its own node
 			return final
 		}
 	}
@@ -184,15 +184,15 @@ func (s finishedSaves) ownerOf(e *Entry) *Entry {
 		return e
 	}
 	for series := range s.series { // unordered: tests for any match
-		if series == e.Series || isTemporaryNameOf(e.Series, series) {
+		if series == e.Series || IsTemporaryNameOf(e.Series, series) {
 			return nil
 		}
 	}
 	return e
 }
 
-// isTemporaryNameOf reports whether name is a temporary form of the path final, as tmp-step-1 is of step-1.
-func isTemporaryNameOf(name, final string) bool {
+// IsTemporaryNameOf reports whether name is a temporary form of the path final, as tmp-step-1 is of step-1.
+func IsTemporaryNameOf(name, final string) bool {
 	base := path.Base(name)
 	return IsTemporaryName(base) && path.Dir(name) == path.Dir(final) && strings.Contains(base, path.Base(final))
 }

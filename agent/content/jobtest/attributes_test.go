@@ -73,3 +73,28 @@ func TestRestoreHasTemporaryEntriesOfAllRanks(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreOmitsShardThatRankWasWritingUnderTemporaryName(t *testing.T) {
+	j := newShardedJob(t, false, 2, outSpec())
+	saveAndWait := func(names ...string) {
+		for rank, name := range names {
+			j.tasks[rank].files.writeWholeFile(name+".tmp", "\x00state")
+			j.tasks[rank].files.rename(name+".tmp", name)
+		}
+		for range 3 {
+			j.clock.now = j.clock.now.Add(time.Minute)
+			for _, task := range j.tasks {
+				task.scanCheckpointDir(false)
+			}
+		}
+	}
+	saveAndWait("last.pt", "rng1.pt")
+	j.tasks[1].files.writeWholeFile("rng1.pt.tmp", "half")
+	j.clock.now = j.clock.now.Add(time.Second)
+	saveAndWait("last.pt")
+	j.crash()
+	j.startAttempt()
+	if got := readTree(t, j.tasks[0].files.dir); len(got) != 2 || got["last.pt"] == "" || got["rng1.pt"] == "" {
+		t.Errorf("the job resumes with %q, want last.pt and rng1.pt", summarizeFiles(got))
+	}
+}
