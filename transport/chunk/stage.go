@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 )
 
@@ -81,7 +82,12 @@ type Stager struct {
 	link    bool
 	// An unmodified file that was verified after this time is linked without being read.
 	trustSince time.Time
+	// The store keeps identical files as one, but a task's cp -a would copy them as hard links.
+	linkedInodes sync.Map
 }
+
+// maxExactCopyBytes is the size from which a link is worth more than a file's own time and inode.
+const maxExactCopyBytes = 64 << 20
 
 // Place verifies a file and creates it at dst. If isLinked is true, others use the same file, so the caller must not
 // change its attributes. modified is the file's modification time, or zero.
@@ -126,8 +132,8 @@ func (c *Content) setModified(file int, modified time.Time) {
 
 // tryHardLink stages entry i as a read-only hard link to the store's file and reports success. All
 // links to a file share one mode, so linking fails if other content has already staged the file
-// with a different mode. The first link also sets the time. A small file is copied if a link would give it
-// another time, or read permissions that it lacks.
+// with a different mode. The first link also sets the time. See "Staging files for a task" in DESIGN.md for the
+// files that are copied because a link would differ from them.
 func (o *Stager) tryHardLink(i int, dst string, modified time.Time) bool {
 	c := o.content
 	info, err := c.root.Stat(dataFileName(i))
@@ -142,10 +148,14 @@ func (o *Stager) tryHardLink(i int, dst string, modified time.Time) bool {
 	if uid, ok := fileOwner(info); !ok || uid == o.UID && o.Access != Protected || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
 		return false
 	}
-	if info.Mode().Perm() == filePerm {
-		c.setModified(i, modified)
-	} else if !modified.IsZero() && !modified.Equal(info.ModTime()) && info.Size() < MaxSize {
+	_, isTaken := o.linkedInodes.LoadOrStore(inodeOf(info), true)
+	isFirstLink := info.Mode().Perm() == filePerm
+	hasOtherTime := !isFirstLink && !modified.IsZero() && !modified.Equal(info.ModTime())
+	if (isTaken || hasOtherTime) && info.Size() < maxExactCopyBytes {
 		return false
+	}
+	if isFirstLink {
+		c.setModified(i, modified)
 	}
 	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i), o.Series) {
 		return false

@@ -21,3 +21,5 @@ func IsDiskFull(err error) bool {
 func (s *Store) diskSpace() (free, all int64) { return 0, 0 }
 
 func allocatedBytes(info fs.FileInfo) int64 { return info.Size() }
+
+func inodeOf(fs.FileInfo) uint64 { return 0 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"llmos/test/harness/dirgen"
 	"llmos/transport/chunk"
@@ -250,4 +251,25 @@ func TestRecyclingDeletesOtherFilesAndFollowsNoLink(t *testing.T) {
 	}))
 	checkFiles(t, dest, want)
 	checkFiles(t, outside, map[string]string{"file": "secret"})
+}
+
+func TestStagedIdenticalFilesKeepTheirTimesAndStaySeparate(t *testing.T) {
+	requireRoot(t)
+	s := openStore(t, t.TempDir())
+	data := randomText(1, largeFileBytes)
+	for version := range 2 {
+		source := createTree(t, map[string]string{"a": data, "b": data, "c": data})
+		for name, seconds := range map[string]int{"a": version, "b": version, "c": 9} {
+			mustSucceed(t, os.Chtimes(source+"/"+name, time.Time{}, time.Unix(int64(1000+seconds), 0)))
+		}
+		d := save(t, s, list(t, source), SaveOptions{}).Manifest().Digest()
+		staged, err := Stage(t.Context(), s, d, t.TempDir()+"/in", StageOptions{UID: nobody, GID: nobody, Access: chunk.ReadOnly})
+		mustSucceed(t, err)
+		for name, other := range map[string]string{"a": "b", "b": "c", "c": "a"} {
+			got := stat(t, staged+"/"+name)
+			if !got.ModTime().Equal(stat(t, source+"/"+name).ModTime()) || os.SameFile(got, stat(t, staged+"/"+other)) {
+				t.Errorf("in version %d, %s has the time %v or is a link to %s, want a file like its source", version, name, got.ModTime(), other)
+			}
+		}
+	}
 }

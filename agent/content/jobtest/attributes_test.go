@@ -28,11 +28,13 @@ func TestRestoreKeepsHardLinksAndDirectoryModes(t *testing.T) {
 	failOnError(t, os.Link(at(".new/data/train.txt"), at(".new/data/copy.txt")))
 	failOnError(t, os.Link(at(".new/data/train.txt"), at("train.txt")))
 	failOnError(t, os.Mkdir(at(".new/logs"), 0o700))
+	failOnError(t, os.Mkdir(at(".new/data/plain"), 0o700))
 	failOnError(t, os.Chmod(at(".new/data"), fs.ModeSetgid|0o775))
 	failOnError(t, os.Chmod(at(".new/frozen"), fs.ModeSticky|0o555))
 	want := map[string]fs.FileMode{
 		"notes": fs.ModeDir | 0o750, "step-1/logs": fs.ModeDir | 0o700, "step-1/data": fs.ModeDir | fs.ModeSetgid | 0o775,
 		"step-1/frozen": fs.ModeDir | fs.ModeSticky | 0o555, "step-1/previous.pt": fs.ModeSymlink | 0o777,
+		"step-1/data/plain": fs.ModeDir | 0o700,
 	}
 	for step := 1; step <= 2; step++ { // the second save stores the restored files again
 		j.save(step, 0)

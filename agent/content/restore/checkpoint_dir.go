@@ -177,6 +177,7 @@ type treeRestore struct {
 	addOnly bool
 	// The new directories whose modes would keep the restore from filling them, parents first.
 	restrictedDirs []savetree.File
+	inheritedMode  fs.FileMode // the setgid bit of the checkpoint directory
 }
 
 // hardLinkGroup identifies the names of one file.
@@ -197,6 +198,9 @@ func (r *treeRestore) restore(ctx context.Context, tree *savetree.Index) error {
 	defer from.Close()
 	if err := r.dir.Root.MkdirAll(r.dir.Path, 0o755); err != nil {
 		return err
+	}
+	if info, err := r.dir.Root.Stat(r.dir.Path); err == nil {
+		r.inheritedMode = info.Mode() & fs.ModeSetgid
 	}
 	if r.isLasting {
 		if job := r.shared.Users(r.manager.Now()).OtherJob; job != "" {
@@ -328,15 +332,15 @@ func (r *treeRestore) makeDir(f savetree.File) error {
 	return r.setDirMode(f.Path, mode) // the umask has applied to the new directory
 }
 
-// setDirMode sets the mode of a directory of the tree, and keeps an inherited setgid bit.
+// setDirMode sets the mode of a directory of the tree, and keeps a setgid bit of the checkpoint directory.
 func (r *treeRestore) setDirMode(name string, mode fs.FileMode) error {
 	dir, err := r.dir.Root.OpenFile(path.Join(r.dir.Path, name), os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	info, err := dir.Stat()
-	if err == nil && info.Mode() != mode|info.Mode()&fs.ModeSetgid {
-		err = r.dir.Root.SetPermissions(dir, mode|info.Mode()&fs.ModeSetgid)
+	if mode |= r.inheritedMode; err == nil && info.Mode() != mode {
+		err = r.dir.Root.SetPermissions(dir, mode)
 	}
 	return errors.Join(err, dir.Close())
 }
