@@ -268,7 +268,7 @@ func TestStagedIdenticalFilesKeepTheirTimesAndStaySeparate(t *testing.T) {
 		for name, other := range map[string]string{"a": "b", "b": "c", "c": "a"} {
 			got := stat(t, staged+"/"+name)
 			if !got.ModTime().Equal(stat(t, source+"/"+name).ModTime()) || os.SameFile(got, stat(t, staged+"/"+other)) {
-				t.Errorf("in version %d, %s has the time %v or is a link to %s, want a file like its source", version, name, got.ModTime(), other)
+				t.Errorf("in version %d, %s has the wrong time %v or is a link to %s, want neither", version, name, got.ModTime(), other)
 			}
 		}
 	}
