@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+	"unicode"
 
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -352,8 +354,25 @@ func (m *treeMatcher) writesEverySave(leader, previous *pb.Checkpoint, rank int3
 	case rank < m.trainingTasks:
 		return true
 	}
-	return !sharesSeries && (hasSaved() || hasStepOf(leader) || hasStepOf(previous))
+	return !sharesSeries && (hasSaved() || hasStepOf(leader) || hasStepOf(previous) || m.hasShardOfSeries(leader, parts))
 }
+
+// hasShardOfSeries reports whether a rank has written a shard that the leading rank renames, as tmp-step-10 is for
+// step-20. Such a rank writes every save, even if the servers have seen only its first.
+func (m *treeMatcher) hasShardOfSeries(leader *pb.Checkpoint, parts []*pb.Checkpoint) bool {
+	if !m.txn.Supports(stateversion.RenamedShards) {
+		return false
+	}
+	return slices.ContainsFunc(parts, func(c *pb.Checkpoint) bool {
+		if c.Tree.State != pb.TreeState_TREE_STATE_QUIET {
+			return false
+		}
+		own, final := withoutDigits(c.Name), withoutDigits(leader.Name)
+		return final != "" && own != final && strings.Contains(own, final)
+	})
+}
+
+func withoutDigits(name string) string { return strings.Join(strings.FieldsFunc(name, unicode.IsDigit), "") }
 
 // wroteResumedSave reports whether a rank had a share in the save that the attempt started from, and
 // the leading rank is continuing a series of that save.

@@ -189,6 +189,7 @@ const (
 	LastingResults  = 11 // the checkpoints and written files of a finished job do not expire, and an event records each deletion
 	TeamDefaults    = 11 // security.multi_team starts with the second team, nodes trust queues, and each user token names its user
 	LastingNumbers  = 11 // an artifact continues the version numbers of a deleted artifact with the same name
+	RenamedShards   = 11 // each step waits for a rank that has written a shard under a temporary name
 	Purposes        = 11 // Artifact.purpose
 	FilesSums       = 11 // ArtifactVersion.files_sha256, by which versions that differ only in times count as identical
 	ArrayRecords    = 11 // pins, copies, tags and expiry apply to the whole output of an array
