@@ -124,8 +124,7 @@ func (o *Stager) Place(ctx context.Context, file int, dst string, modified time.
 func (c *Content) setModified(file int, modified time.Time) {
 	last := c.store.lastVerification(c.object, file)
 	last.modified = modified
-	isSettled := time.Since(modified) > mtimeGranularity
-	if !modified.IsZero() && c.root.Chtimes(dataFileName(file), time.Time{}, last.modified) == nil && isSettled {
+	if !modified.IsZero() && c.root.Chtimes(dataFileName(file), time.Time{}, last.modified) == nil && isDistinctFromNow(modified) {
 		c.store.recordVerification(c.object, file, len(c.manifest.Entries), last)
 	}
 }

@@ -192,11 +192,16 @@ func backdateRecentMtime(root *os.Root, file int) (time.Time, error) {
 		return time.Time{}, err
 	}
 	modified := info.ModTime()
-	if time.Since(modified) > mtimeGranularity {
+	if isDistinctFromNow(modified) {
 		return modified, nil
 	}
 	modified = modified.Add(-mtimeGranularity)
 	return modified, root.Chtimes(dataFileName(file), time.Time{}, modified)
+}
+
+// isDistinctFromNow reports whether a write would change a file's modification time. A user's file can have a future time.
+func isDistinctFromNow(modified time.Time) bool {
+	return time.Since(modified).Abs() > mtimeGranularity
 }
 
 // verifyV1File verifies a file against the whole-file hash of a version 1 manifest. If out is not

@@ -273,3 +273,18 @@ func TestStagedIdenticalFilesKeepTheirTimesAndStaySeparate(t *testing.T) {
 		}
 	}
 }
+
+func TestVerificationKeepsFutureTimeOfLinkedFile(t *testing.T) {
+	requireRoot(t)
+	s := openStore(t, t.TempDir())
+	source := createTree(t, map[string]string{"a": randomText(1, largeFileBytes)})
+	future := time.Now().Add(time.Hour)
+	mustSucceed(t, os.Chtimes(source+"/a", time.Time{}, future))
+	d := save(t, s, list(t, source), SaveOptions{}).Manifest().Digest()
+	staged, err := Stage(t.Context(), s, d, t.TempDir()+"/in", StageOptions{UID: nobody, GID: nobody, Access: chunk.ReadOnly})
+	mustSucceed(t, err)
+	mustSucceed(t, s.Verify(t.Context(), d))
+	if got := stat(t, staged+"/a").ModTime(); !got.Equal(future) {
+		t.Errorf("after a verification, the staged file has the time %v, want %v", got, future)
+	}
+}
