@@ -11,7 +11,7 @@ func (t *Tree) WriteTar(out io.Writer) error {
 	firstLinks := map[string]string{}
 	var reader Reader
 	for _, e := range t.Entries {
-		h := &tar.Header{Name: joinPath(t.Name, e.Path), Mode: int64(e.Mode.Perm()), ModTime: e.ModTime()}
+		h := &tar.Header{Name: joinPath(t.Name, e.Path), Mode: unixMode(e.Mode), ModTime: e.ModTime(), Format: tar.FormatPAX}
 		switch {
 		case e.Mode.IsDir():
 			h.Typeflag = tar.TypeDir
