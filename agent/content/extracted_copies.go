@@ -220,10 +220,13 @@ func (c *extractedCopies) evict(budget int64, keep func(checkpoint.Digest) bool)
 		}
 	}
 	c.mu.Unlock()
+	hasDeleted := false
 	for _, dir := range trash {
-		_ = removeall.Writable(dir)
+		if removeall.Writable(dir) == nil {
+			hasDeleted = true
+		}
 	}
-	return len(trash) > 0
+	return hasDeleted
 }
 
 // hasCopyUsers reports whether a task uses the copy in dir, and forgets the tasks that have ended.
