@@ -100,8 +100,12 @@ outputs: [{path: out, artifact: tokens}]
 	if r := runCLI(t, c, "why", "later"); !strings.Contains(r.stdout, conflict) || runCLI(t, c, "wait", "later").code == 0 {
 		t.Errorf("llmos why: %v, want a failed job with %q", r, conflict)
 	}
-	if r := runCLI(t, c, "data", "pull", "tokens", t.TempDir()); r.code != 6 || !strings.Contains(r.stderr, "add --by-index") {
+	c.Must(os.WriteFile(filepath.Join(dir, "out", "stale"), []byte("local"), 0o644))
+	if r := runCLI(t, c, "data", "pull", "--force", "--delete", "tokens", dir); r.code != 6 || !strings.Contains(r.stderr, "add --by-index") {
 		t.Errorf("llmos data pull: %v, want exit code 6 and a hint", r)
+	}
+	if got := listFileTexts(t, dir); !strings.Contains(got, "out/stale=local") {
+		t.Errorf("the incomplete download has %s, want it to delete no local file", got)
 	}
 }
 

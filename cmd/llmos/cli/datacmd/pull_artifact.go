@@ -101,7 +101,7 @@ func (p *pull) pullArrayOutput(ctx context.Context, list *pb.ListArtifactsRespon
 	missing := output.Missing(nil)
 	tree, conflicts, err := p.readArrayOutput(ctx, list, output)
 	if err == nil && len(output.Parts) > 0 {
-		err = p.downloadNamed(ctx, tree, "", missing == "")
+		err = p.downloadNamed(ctx, tree, "", missing == "" && conflicts == "")
 	}
 	if err != nil {
 		return err
