@@ -25,9 +25,11 @@ func TestUnsharedWorkdirIsUploaded(t *testing.T) {
 		l.runCLI("run", "--follow", "--", "./train.sh").checkOutput(0, "first version", "sent 0 bytes")
 	})
 	t.Run("a rerun uses the code as submitted", func(*testing.T) {
+		l.writeProjectFiles("lib/util.txt", "code")
+		l.runCLI("run", "--again", "first").checkOutput(0, "!have changed")
 		l.writeProjectFiles("train.sh", "#!/bin/sh\necho second version\n")
 		l.runCLI("run", "--follow", "--", "./train.sh").checkOutput(0, "second version", "sent 78") // the script, and 6 times of 8 bytes
-		l.runCLI("run", "--follow", "--again", "first").checkOutput(0, "first version")
+		l.runCLI("run", "--follow", "--again", "first-1").checkOutput(0, "first version", "have changed")
 	})
 	t.Run("a job file needs a relative workdir", func(*testing.T) {
 		l.writeProjectFiles("job.yaml", "command: [./train.sh]\nworkdir: .\n", "private.yaml", "command: ls\n", "absolute.yaml", "command: pwd\nworkdir: /usr\n")

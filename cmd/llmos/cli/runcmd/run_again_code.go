@@ -13,6 +13,7 @@ import (
 	"llmos/cmd/llmos/submit"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/subjobs"
+	"llmos/transport/dirtree"
 )
 
 // warnIfCodeChanged prints a warning if an earlier job's code was uploaded from this machine, and the
@@ -58,7 +59,9 @@ func changedSnapshotDir(ctx context.Context, s *clibase.Session, queue string, r
 	if err != nil {
 		return ""
 	}
-	if digest := files.Manifest().Digest(); bytes.Equal(digest[:], versions[i].ManifestSha256) {
+	digest := files.Manifest().Digest()
+	sum := dirtree.FilesSum(files.Manifest()) // ignores modification times
+	if bytes.Equal(digest[:], versions[i].ManifestSha256) || bytes.Equal(sum[:], versions[i].FilesSha256) {
 		return ""
 	}
 	return dir
