@@ -131,6 +131,9 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 		n.CheckpointTrees, n.Sandbox = true, sandbox
 		n.RestoreSupport = restorer.RestoreSupport()
 	})
+	if !cfg.NoLandlock && !cfg.NoImageSandbox && driver.CanRunImages(data.Path(imageProbeDirName)) {
+		engine.EnableSandbox(site.HasCDIForAllGPUs)
+	}
 	addrBook := newServerAddrBook(cfg, data, gossipNode)
 	network.Config.Servers = addrBook.candidates
 	sup := newSupervisor(supervisorOptions{
@@ -277,6 +280,7 @@ func newBaseSite(cfg Config, nodeID, dataDir string) taskenv.Site {
 	s := taskenv.Site{NodeID: nodeID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: filepath.Join(dataDir, tasksDirName),
 		SharedDir: cfg.SharedDir, TaskUser: cfg.TaskUser, Executable: cfg.Executable, AllowedDevices: cfg.AllowDevices,
 		Env: cfg.TaskEnv, Mounts: cfg.TaskMounts, RuntimeSocket: cfg.RuntimeSocket}
+	s.RegistryQueues = cfg.RegistryQueues
 	s.PrivatePaths = slices.Concat([]string{dataDir}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
 	s.Attempts = &taskenv.AttemptDirs{Dir: filepath.Join(dataDir, attemptsDirName)}
 	if !cfg.NoLandlock {

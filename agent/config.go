@@ -140,6 +140,10 @@ type Config struct {
 	NoLandlock bool
 	// TrustedQueues lists the queues whose tasks the node runs even if it cannot isolate them.
 	TrustedQueues []string
+	// NoImageSandbox leaves all images to the container runtime.
+	NoImageSandbox bool
+	// RegistryQueues lists the queues whose members may use the registry logins and all images of the node.
+	RegistryQueues []string
 	// PortMin and PortMax are the inclusive bounds of the ports allocated to tasks.
 	PortMin, PortMax int
 	// Executable is the path of the llmos binary, whose hidden subcommands implement the shim and

@@ -31,7 +31,8 @@ const (
 	tasksDirName       = "tasks"
 	attemptsDirName    = "attempts" // directories that the tasks of one attempt share
 	imagesDirName      = "images"   // one file per pulled container image
-	portsDirName       = "ports"    // port reservations of single-task jobs
+	imageProbeDirName  = "image-probe"
+	portsDirName       = "ports" // port reservations of single-task jobs
 	checkpointsDirName = "checkpoints"
 	cachesDirName      = "caches"
 )

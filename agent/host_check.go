@@ -15,7 +15,8 @@ import (
 // trial task, and does not join a cluster.
 func CheckHost(ctx context.Context, cfg Config) []hostcheck.Finding {
 	s := hostcheck.AgentSettings{DataDir: cfg.DataDir, Listen: cfg.Listen, PortMin: cfg.PortMin, PortMax: cfg.PortMax, User: cfg.TaskUser,
-		RuntimeSocket: cfg.RuntimeSocket, Join: cfg.Join, NoLandlock: cfg.NoLandlock, NoDevices: cfg.Devices != ""}
+		RuntimeSocket: cfg.RuntimeSocket, Join: cfg.Join, NoLandlock: cfg.NoLandlock, NoImageSandbox: cfg.NoImageSandbox,
+		NoDevices: cfg.Devices != ""}
 	if err := cfg.Validate(); err != nil {
 		f := fault.From(err).Fault
 		s.ConfigError, s.ConfigHint = f.Message, f.Hint

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -14,6 +15,7 @@ import (
 	"llmos/agent/exec/starterror"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/registryauth"
 	"llmos/proto/util/backoff"
 	"llmos/proto/util/ctxtime"
 )
@@ -56,7 +58,8 @@ func (p *secretProvider) removeStaleSecrets() {
 // injectSecrets writes the task's secrets to a tmpfs and adds their location to spec. While no
 // server is available, it calls reportWaiting and retries until ctx is canceled.
 func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, spec *exec.Spec, reportWaiting func(string)) error {
-	if len(a.GetRole().GetSecrets()) == 0 && (!a.GetSlurm() || a.GetTask().GetRank() != 0) {
+	hasOwnSecrets := len(a.GetRole().GetSecrets()) > 0 || a.GetSlurm() && a.GetTask().GetRank() == 0
+	if !hasOwnSecrets && !a.GetHasRegistryLogins() {
 		return nil
 	}
 	memory, err := exec.EnsureSecretsRoot(exec.TmpfsCandidates()...)
@@ -70,8 +73,13 @@ func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, sp
 	if spec.Secrets, err = exec.WriteSecrets(memory, p.nodeID, a.GetTask().GetId(), values); err != nil {
 		return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot write the task's secrets to memory: %w", err))
 	}
-	spec.Env = append(spec.Env, secretsEnvVar+"="+spec.Secrets.Dir)
-	spec.OwnedPaths = append(spec.OwnedPaths, spec.Secrets.Paths()...)
+	if hasOwnSecrets {
+		spec.Env = append(spec.Env, secretsEnvVar+"="+spec.Secrets.Dir)
+		spec.OwnedPaths = append(spec.OwnedPaths, spec.Secrets.Paths()...)
+	}
+	if i := slices.IndexFunc(values, func(v exec.Secret) bool { return v.Name == exec.RegistryLoginsName }); i >= 0 {
+		spec.Registry.Logins, _ = registryauth.Parse(values[i].Value) // the shim reports an invalid value
+	}
 	return nil
 }
 
@@ -122,6 +130,9 @@ func isRetryableError(err error) bool {
 func secretsFromResponse(resp *pb.GetSecretsResponse) (values []exec.Secret) {
 	for _, v := range resp.GetValues() {
 		values = append(values, exec.Secret{Name: v.Name, Value: v.Value, Env: v.Env, Redact: v.Hide})
+	}
+	if logins := resp.GetRegistryLogins(); logins != nil {
+		values = append(values, exec.Secret{Name: exec.RegistryLoginsName, Value: logins})
 	}
 	return values
 }

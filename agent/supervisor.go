@@ -198,7 +198,7 @@ func (sup *supervisor) handleShimAttached(n shimAttachedEvent) {
 		t.phase = reconcile.Starting
 	}
 	sup.logs.ReplicateTaskLogs(t.assignment)
-	t.applyGangImage(sup.desired[n.id])
+	t.rejectOtherImage(sup.desired[n.id])
 	sup.updateForwards(sup.desired[n.id])
 	if t.phase == reconcile.Stopping {
 		sup.stopTask(t)
@@ -242,7 +242,7 @@ func (sup *supervisor) applyDesiredState(d *pb.Desired) {
 		sup.desired[a.GetTask().GetId()] = a
 		if t := sup.tasks[a.GetTask().GetId()]; t != nil && t.handle != nil {
 			sup.logs.ReplicateTaskLogs(a) // the nodes that replicate the log may have changed
-			t.applyGangImage(a)
+			t.rejectOtherImage(a)
 			sup.updateForwards(a)
 			t.updater.setDesired(a.Weights)
 		}
@@ -281,8 +281,9 @@ func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
 	if t.startedMS == 0 {
 		sup.setTaskWarning(taskWarningEvent{n.id, s.WaitReason})
 	}
-	if s.Ready && s.Identity == nil && s.Exit == nil && (t.phase < reconcile.Ready || t.phase == reconcile.Ready && t.imageChanged(s.Image)) {
+	if s.Ready && s.Identity == nil && s.Exit == nil && t.phase < reconcile.Ready {
 		t.image = s.Image
+		t.rejectOtherImage(sup.desired[n.id])
 		sup.setPhase(t, reconcile.Ready)
 	}
 	if s.Identity != nil {

@@ -89,9 +89,7 @@ func (t *task) buildReport() *pb.TaskReport {
 	}
 	if t.isWaitingForGang() {
 		r.State, r.Ready = pb.TaskState_TASK_STATE_ASSIGNED, t.phase == reconcile.Ready
-		if i := t.image; i != nil {
-			r.Image = &pb.FoundImage{Id: i.ID, Reference: i.Reference, Lookups: int32(i.Lookups), Own: i.NodeLocal}
-		}
+		r.Image = t.resolvedImage()
 	}
 	if t.phase != reconcile.Ended || t.exit == nil {
 		return r
@@ -131,19 +129,6 @@ func failureKind(e *exec.Exit) pb.EndKind {
 		return pb.EndKind_END_KIND_START_FAILED
 	}
 	return pb.EndKind_END_KIND_TASK_FAILED
-}
-
-// imageChanged reports whether now is set and differs from the task's recorded image.
-func (t *task) imageChanged(now *container.ResolvedImage) bool {
-	return now != nil && (t.image == nil || *t.image != *now)
-}
-
-// applyGangImage makes a task that is waiting for its gang use the image in a, which another rank
-// resolved.
-func (t *task) applyGangImage(a *pb.Assignment) {
-	if i := a.GetImage(); i != nil && a.GetHold() {
-		t.handle.UsePeerImage(container.ResolvedImage{ID: i.GetId(), Reference: i.GetReference(), Lookups: int(i.GetLookups())})
-	}
 }
 
 // isWaitingForGang reports whether the task's program is certainly held until the rest of the gang

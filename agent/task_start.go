@@ -29,12 +29,15 @@ var startStages = []startStage{
 	unlessSharedDirHangs(abandonable(
 		(*taskStart).leaseOutputs,
 		(*taskStart).recordEarlierFiles,
+		(*taskStart).unpackImage,
 		(*taskStart).openVolumes,
 		(*taskStart).stageContent,
 		(*taskStart).recordInitialOutputs,
 		(*taskStart).injectSecrets,
+		(*taskStart).selectImage,
 		(*taskStart).checkPorts,
 		(*taskStart).expandEnvReferences,
+		(*taskStart).applyImageConfig,
 		(*taskStart).openSocket,
 		(*taskStart).setMemoryLimits,
 		(*taskStart).watchCheckpointDir,
@@ -57,6 +60,7 @@ type taskStart struct {
 
 	outputLeases *save.OutputLeases
 	omitsJobDir  bool
+	imageDir     string   // the node's copy of an imported image
 	warnings     []string // for the task's log and for llmos why
 
 	agentCtx    context.Context // canceled if the agent stops

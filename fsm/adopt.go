@@ -77,6 +77,9 @@ func (a *applier) adoptVersion(c *pb.HoldArtifact, next *pb.ArtifactVersion) *pb
 	if a.hasKind(c.Artifact, stored.WrittenFiles) { // no user would remove a hidden artifact
 		a.setRetention(next, taskconventions.WrittenFilesRetention.Milliseconds())
 	}
+	if from.GetPurpose().GetKind() == stored.Image {
+		a.setRetention(next, imageKeepMS)
+	}
 	if artifact == nil {
 		artifact = &pb.Artifact{Name: c.Artifact, Owner: from.Owner, Queue: from.Queue, CreatedMs: next.CreatedMs}
 		artifact.Purpose = stored.Purpose(from.Purpose, c.Artifact, next)

@@ -155,6 +155,8 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 		return a.changeReplicas(op.ChangeReplicas)
 	case *pb.Command_ChangeWeights:
 		return a.changeWeights(op.ChangeWeights)
+	case *pb.Command_RecordImage:
+		return a.recordImage(op.RecordImage)
 	case *pb.Command_ChangeAdapterNames:
 		return a.changeAdapterNames(op.ChangeAdapterNames)
 	case *pb.Command_ScaleService:

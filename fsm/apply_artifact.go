@@ -45,6 +45,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	next.User, next.NodeIds, next.Pin, next.Array, next.Store = c.User, []string{c.NodeId}, nil, "", nil
 	next.ArrayPart = nil
 	next.SitePart = nil
+	next.Image = nil
 	if !a.txn.Supports(stateversion.FilesSums) || len(next.FilesSha256) != manifestDigestBytes {
 		next.FilesSha256 = nil
 	}
@@ -158,6 +159,8 @@ func (a *applier) checkNotInternalArtifact(name string) *pb.Fault {
 	switch {
 	case a.hasKind(name, stored.Volume):
 		return conflictError(hint, "the artifact name %s is reserved for a volume", name)
+	case a.hasKind(name, stored.Image):
+		return conflictError(hint, "the artifact name %s is reserved for container images", name)
 	case a.hasKind(name, stored.Rounds):
 		return conflictError(hint, "the artifact name %s is reserved for the rounds of a job", name)
 	}
@@ -169,6 +172,10 @@ func (a *applier) checkNotInternalArtifact(name string) *pb.Fault {
 func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault {
 	if a.hasKind(existing.Name, stored.WrittenFiles) && !access.CanReadArtifact(a.rightsOf(by), existing) {
 		return state.WrittenFilesNameError(existing.Name)
+	}
+	if a.hasKind(existing.Name, stored.Image) && !access.CanReadArtifact(a.rightsOf(by), existing) {
+		const message = "artifact %s has container images, which only a cluster operator can read as files"
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "run the image with --image", message, existing.Name)
 	}
 	if state.CanUseArtifact(existing, by.user, by.queue) {
 		if !a.txn.Supports(stateversion.Tenants) || state.IsQueueWithin(by.queue, existing.Queue) || access.AllowInSubtree(a.rightsOf(by), access.UseData, existing.Queue) {

@@ -221,7 +221,7 @@ func (a *applier) buildAllocation(job *pb.Job, task *pb.Task, role *pb.RoleSpec,
 		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s needs %d devices, but the placement has %d", task.Id,
 			want.GetGpus(), len(p.Devices))
 	}
-	if e := a.txn.Node(task.NodeId).GetEngine(); role.Image != "" && e != nil && e.Kind == "" {
+	if role.Image != "" && state.RunsNoImages(a.txn.Node(task.NodeId)) {
 		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s has no container runtime to run image %s", task.NodeId, truncateText(role.Image))
 	}
 	out := &pb.Allocation{TaskId: task.Id, JobId: task.JobId, Epoch: task.Epoch, NodeId: task.NodeId,

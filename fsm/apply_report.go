@@ -41,6 +41,9 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 	if !state.IsTaskLive(task.State) {
 		return false, nil
 	}
+	if report.State == pb.TaskState_TASK_STATE_ASSIGNED && a.txn.Supports(stateversion.PinnedImages) {
+		return a.pinImage(task, report.Image)
+	}
 	if report.Weights != nil {
 		if f := a.applyWeightsReport(task, report.Weights); f != nil {
 			return false, f

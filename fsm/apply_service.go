@@ -78,7 +78,13 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, allowsFewer bool,
 		if keepsReplicas {
 			a.addEvent("service.changed", job.Id, "", "", "service updated%s without restarting its replicas", a.txn.ByUserSuffix(request.by.user))
 		} else {
-			a.startNextRevision(next, job)
+			if f := a.startNextRevision(next, job); f != nil {
+				return f
+			}
+			next.Images = nil
+			if was := job.Serving; len(was.PreviousImages) > 0 && sameReplicaSpec(spec, was.Previous) { // a rollback
+				next.Images = was.PreviousImages
+			}
 			a.addEvent("service.revised", job.Id, "", "", "revision %d replaces revision %d%s", next.Serving.Revision, r.Revision, a.txn.ByUserSuffix(request.by.user))
 		}
 		if allowsFewer {
@@ -119,10 +125,11 @@ func getsSameSecrets(spec *pb.JobSpec, personal, other []string) bool {
 // startNextRevision starts a rollout. next must be a mutable copy of job with the new spec. The
 // rollback target is the last revision whose rollout completed. A revision that is replaced
 // mid-rollout is unproven, and becomes the target only if there is no other.
-func (a *applier) startNextRevision(next, job *pb.Job) {
+func (a *applier) startNextRevision(next, job *pb.Job) *pb.Fault {
 	v := next.Serving
 	if v.Rollout == pb.RolloutState_ROLLOUT_STATE_DONE || v.Previous == nil {
 		v.Previous, v.PreviousRevision = job.Spec, v.Revision
+		v.PreviousImages = job.Images
 	}
 	v.Revision++
 	v.AllowFewerReplicas = false
@@ -130,6 +137,7 @@ func (a *applier) startNextRevision(next, job *pb.Job) {
 	if next.Spec.Service.GetRollout().GetCanary() > 0 {
 		v.Rollout = pb.RolloutState_ROLLOUT_STATE_CANARY
 	}
+	return a.leaveImagesToReplicas(job)
 }
 
 func clampReplicas(replicas int32, v *pb.ServiceSpec) int32 {
@@ -337,6 +345,9 @@ func (a *applier) rollBackService(service *pb.Job, reason string, allowsFewer bo
 	if was.Previous == nil {
 		return withField(conflictError(staleDecisionHint, "service %s has no previous revision to roll back to", service.Id), "back")
 	}
+	if f := a.leaveImagesToReplicas(service); f != nil {
+		return f
+	}
 	next := state.CopyJob(service)
 	next.Spec = withReplicaBounds(was.Previous, service.Spec.Service.ReplicasMin, service.Spec.Service.ReplicasMax)
 	next.RetriesLeft = next.Spec.Retries
@@ -344,6 +355,8 @@ func (a *applier) rollBackService(service *pb.Job, reason string, allowsFewer bo
 	next.Serving = v
 	a.claimNames(next, service, jobActor(service))
 	v.Revision, v.FailedRevision, v.Previous, v.PreviousRevision = was.Revision+1, was.Revision, nil, 0
+	next.Images = was.PreviousImages
+	v.PreviousImages = nil
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
 	v.AllowFewerReplicas = allowsFewer
 	if was.Weights.GetNextRevision() > 0 {

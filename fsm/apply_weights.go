@@ -39,7 +39,7 @@ func (a *applier) changeWeights(c *pb.ChangeWeights) *pb.Fault {
 	case c.Accept:
 		f = a.acceptNextWeights(service)
 	case c.Restart && status.NextRevision == 0:
-		a.restartWithNextWeights(service)
+		f = a.restartWithNextWeights(service)
 	}
 	if f != nil {
 		return f
@@ -47,11 +47,14 @@ func (a *applier) changeWeights(c *pb.ChangeWeights) *pb.Fault {
 	return a.putWeights(service)
 }
 
-func (a *applier) restartWithNextWeights(service *pb.Job) {
-	a.startNextRevision(service, a.txn.Job(service.Id))
+func (a *applier) restartWithNextWeights(service *pb.Job) *pb.Fault {
+	if f := a.startNextRevision(service, a.txn.Job(service.Id)); f != nil {
+		return f
+	}
 	status := service.Serving.Weights
 	status.NextRevision = service.Serving.Revision
 	a.addEvent("service.revised", service.Id, "", "", "revision %d restarts the replicas with version %d of the weights", status.NextRevision, status.Next.Number)
+	return nil
 }
 
 // copyForWeights returns a copy of a service whose weights status can be modified.
@@ -87,9 +90,10 @@ func (a *applier) offerWeights(service *pb.Job, offer *pb.WeightsOffer) *pb.Faul
 		return nil
 	}
 	if status.NextRevision > 0 { // the version of the rollout is lost
-		f := a.setNextWeights(service, a.newWeightVersion(status, offer.Number, v))
-		a.restartWithNextWeights(service)
-		return f
+		if f := a.setNextWeights(service, a.newWeightVersion(status, offer.Number, v)); f != nil {
+			return f
+		}
+		return a.restartWithNextWeights(service)
 	}
 	if isWeightVersion(status.Current, offer.Number, v.ManifestSha256) {
 		if a.txn.Supports(stateversion.WeightsAsContent) { // a lost version can return under another number

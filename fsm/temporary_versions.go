@@ -61,6 +61,9 @@ func (a *applier) recordUse(v *pb.ArtifactVersion) {
 // recordInputUse restarts the retention period of a finished job's inputs, so that the job can be
 // submitted again.
 func (a *applier) recordInputUse(job *pb.Job) {
+	for ref := range state.ImageContents(job) {
+		a.recordUse(a.txn.ArtifactVersion(ref.Name, ref.Version))
+	}
 	for _, role := range a.rolesWithInputs(job.Spec) {
 		for _, in := range role.Inputs {
 			v := a.txn.ArtifactVersion(in.Artifact.GetName(), in.Artifact.GetVersion())

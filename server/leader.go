@@ -344,6 +344,8 @@ func (t *leaderTerm) applyEffects(effects []controller.Effect) {
 			t.enqueueProposal(e)
 		case controller.SendMessage:
 			t.hub.Send(e.NodeID, e.Session, e.Message)
+		case controller.ImportImage:
+			t.server.background.Go(func() { t.importImage(e) })
 		case controller.SendRoute:
 			t.sendContentRoute(e)
 		case controller.CloseSession:

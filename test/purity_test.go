@@ -36,6 +36,7 @@ var purePackages = []string{
 	"proto/arrayoutput",
 	"proto/indices",
 	"proto/inference",
+	"proto/registryauth",
 	"proto/util/lazyregexp",
 	"proto/util/lru",
 	"proto/ganglease",

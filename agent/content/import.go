@@ -57,7 +57,9 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 	if req.GetAsInput() {
 		key = req.GetAsQueue() + " " + remote.Source // another queue may lack access to the remote content
 	}
-	stopReports := s.imports.reportProgress(stream, key, progress)
+	stopReports := s.imports.reportProgress(ctx, key, progress, func(bytes, total int64) {
+		_ = stream.Send(&pb.FetchProgress{Bytes: bytes, BytesTotal: total}) // a closed stream also cancels the download
+	})
 	m, err := s.imports.run(ctx, key, progress, s.manager.Store.Has, add)
 	stopReports()
 	if err != nil {
@@ -142,8 +144,8 @@ func (s *sharedImports) run(
 }
 
 // reportProgress periodically sends the progress of the shared download, or else own, until stop is called.
-func (s *sharedImports) reportProgress(stream grpc.ServerStreamingServer[pb.FetchProgress], key string, own *importProgress) (stop func()) {
-	ctx, cancel := context.WithCancel(stream.Context())
+func (s *sharedImports) reportProgress(ctx context.Context, key string, own *importProgress, send func(bytes, total int64)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
 	var sender sync.WaitGroup
 	sender.Go(func() {
 		for ctxtime.Sleep(ctx, downloadProgressInterval) == nil {
@@ -151,8 +153,7 @@ func (s *sharedImports) reportProgress(stream grpc.ServerStreamingServer[pb.Fetc
 			if shared, ok := s.running.Load(key); ok {
 				p = shared.(*importProgress)
 			}
-			// A closed stream also cancels the download.
-			_ = stream.Send(&pb.FetchProgress{Bytes: p.bytes.Load(), BytesTotal: p.total.Load()})
+			send(p.bytes.Load(), p.total.Load())
 		}
 	})
 	return func() { cancel(); sender.Wait() }

@@ -46,6 +46,7 @@ type inputStaging struct {
 	recycled string        // the directory with recycled code files, or ""
 	part     *dirtree.Tree // the entries that a part of an array's output adds to the existing directory
 	partMu   *sync.Mutex   // the parts share directories
+	image    *dirtree.Tree // set for a container image; receives the extracted entries
 }
 
 // ownerScope returns the scope of the copies that the jobs of one owner in one queue share.

@@ -17,6 +17,7 @@ import (
 	"llmos/agent/content/taskdir"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
+	"llmos/agent/image"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/backoff"
@@ -54,7 +55,7 @@ func (mgr *Manager) StageInputs(ctx context.Context, a *pb.Assignment, spec *exe
 	}
 	layers := filepath.Join(filepath.Dir(dir), inputLayersDirName)
 	canMount := slices.ContainsFunc(a.Inputs, isDataInput) &&
-		(spec.UsesContainerRuntime() || mgr.site.CanMountWorkdir && mgr.copies.canOverlay())
+		(spec.SeesOnlyMounts() || mgr.site.CanMountWorkdir && mgr.copies.canOverlay())
 	if canMount {
 		spec.Inputs.Copies = map[string]string{}
 		if spec.Inputs.Upper, spec.Inputs.Work, err = createLayers(layers, uid, gid); err != nil {
@@ -166,7 +167,8 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	if err != nil {
 		return err
 	}
-	if in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput || mgr.sharesEnvironment(in) {
+	isProject := in.GetUse() == pb.InputUse_INPUT_USE_CODE || in.GetPath() == taskconventions.WorkspaceInput
+	if isProject || mgr.sharesEnvironment(in) || s.image != nil {
 		o.Access = chunk.ReadWrite
 	} else if s.copy != nil && os.Geteuid() == 0 {
 		o.Access = chunk.Protected
@@ -198,6 +200,10 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 // prepare implements dirtree.PrepareFunc. A single file is placed inside the input's directory under its own name.
 func (s inputStaging) prepare(in *pb.AssignedInput, t *dirtree.Tree, x *dirtree.ExtractOptions) (dest string, err error) {
 	dest = filepath.Join(s.dir, filepath.FromSlash(in.GetPath()))
+	if s.image != nil {
+		*t = *image.NeededEntries(t)
+		*s.image = *t
+	}
 	if x.Update = s.part != nil; x.Update {
 		return dest, nil
 	}

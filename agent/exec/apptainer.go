@@ -58,8 +58,11 @@ func newApptainerLaunchConfig(files *taskfs.Dir, dir string, spec Spec) (launchC
 // newApptainerPull returns the settings for pulling a registry image into a file in the cache of
 // the task's user.
 func newApptainerPull(dir string, spec Spec, credential *syscall.Credential) container.ApptainerPull {
-	return container.ApptainerPull{Binary: spec.ApptainerPath, Image: spec.Image, CacheDir: filepath.Join(cmp.Or(spec.CacheDir, TempDir(dir)), "images"), TempDir: TempDir(dir),
-		MutableTag: docker.IsMutableTag(spec.Image), User: credential}
+	p := container.ApptainerPull{Binary: spec.ApptainerPath, Name: spec.Image, TempDir: TempDir(dir), User: credential}
+	p.Image = cmp.Or(spec.PinnedImage.Reference, spec.Image)
+	p.CacheDir = filepath.Join(cmp.Or(spec.CacheDir, TempDir(dir)), "images")
+	p.MutableTag = docker.IsMutableTag(p.Image)
+	return p
 }
 
 // pullApptainerImage pulls the task's registry image, if needed, before the task reaches the start
@@ -69,6 +72,9 @@ func (s *shim) pullApptainerImage(l launchConfig) (o stopCause, startErr *startE
 	if l.apptainer == nil || taskconventions.IsImageFile(s.spec.Image) {
 		return o, nil
 	}
+	s.status.update(false, func(st *Status) {
+		st.Image = &container.ResolvedImage{ID: cmp.Or(s.spec.PinnedImage.Reference, s.spec.Image), Reference: s.spec.PinnedImage.Reference}
+	})
 	return s.runCancelable(func(ctx context.Context) *startError { return s.pullIfMissing(ctx, s.spec, l.credential) })
 }
 
@@ -83,9 +89,9 @@ func (s *shim) pullIfMissing(ctx context.Context, spec Spec, credential *syscall
 		return nil
 	}
 	s.logNotice("pulling image " + spec.Image)
-	if credential == nil {
-		f.RegistryAuth = container.LookupRegistryAuth(ctx, spec.Image, s.logNotice)
-	}
+	access := spec.Registry
+	access.IsRestricted = access.IsRestricted || credential != nil
+	f.Login = access.FindLogin(ctx, spec.Image, s.logNotice)
 	s.status.update(true, func(st *Status) { st.WaitReason = taskconventions.PullingImage + spec.Image })
 	defer s.status.update(true, func(st *Status) { st.WaitReason = "" })
 	if err := k.retryTransient(ctx, func() error { return f.Run(ctx, files) }); err != nil {

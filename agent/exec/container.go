@@ -39,7 +39,6 @@ type containerTask struct {
 	monitor       *docker.DaemonMonitor   // nil if containers do not depend on a daemon (Podman)
 	id            string                  // container ID; empty until created
 	resolvedImage container.ResolvedImage // image of the container
-	peerImage     container.ResolvedImage // image resolved by another rank, to use instead; zero if none
 	user          string
 	userFromImage bool // the user must be looked up in the image, not on the node
 	layers        container.OverlayLayers
@@ -98,35 +97,24 @@ func (s *shim) executeContainer() Exit {
 	stopPauses := s.startPauseServer(k.pause)
 	o = k.supervise(o)
 	stopPauses()
-	if err := k.copyOutResults(o); err != nil {
-		o.recordFailure(controlRequest{Reason: err.Error(), Graceful: true})
-	}
+	s.copyOutResults(&o, k.exit.code, k.workdir, k.openResult)
 	return s.finalizeExit(id, o, k.exit)
 }
 
 // waitForRelease reports the task as ready and blocks until the agent releases the task, if the
-// spec requires that. If another rank's image arrives meanwhile, the container is recreated from
-// that image. Stop requests cancel ctx through runCancelable.
+// spec requires that. Stop requests cancel ctx through runCancelable.
 func (t *containerTask) waitForRelease(ctx context.Context) *startError {
-	for s := t.shim; s.spec.WaitForRelease; {
-		found := t.resolvedImage
-		s.status.update(true, func(st *Status) { st.Ready, st.Image = true, &found })
-		select {
-		case <-s.releaseCh:
-			return nil
-		case other := <-s.peerImageCh:
-			if other == t.peerImage {
-				continue // duplicate request
-			}
-			t.peerImage = other
-			if startErr := t.recreateContainer(ctx); startErr != nil {
-				return startErr
-			}
-		case <-ctx.Done():
-			return errStoppedBeforeStart
-		}
+	s := t.shim
+	if !s.spec.WaitForRelease {
+		return nil
 	}
-	return nil
+	s.status.update(true, func(st *Status) { st.Ready, st.Image = true, &t.resolvedImage })
+	select {
+	case <-s.releaseCh:
+		return nil
+	case <-ctx.Done():
+		return errStoppedBeforeStart
+	}
 }
 
 // start connects to the runtime, then creates and starts the container. After a failure, the caller

@@ -32,7 +32,8 @@ const (
 // configuration.
 func (t *containerTask) buildConfig(ctx context.Context, finder *container.ImageResolver) (c docker.ContainerConfig, startErr *startError) {
 	s, spec := t.shim, t.shim.spec
-	image, err := t.resolveImage(ctx, finder)
+	image, resolved, err := finder.Resolve(ctx)
+	t.resolvedImage = resolved
 	if errors.Is(err, context.Canceled) {
 		return c, errStoppedBeforeStart
 	}
@@ -46,19 +47,13 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool {
 		return slices.Contains(spec.Devices, file) || slices.Contains(deviceFiles, file)
 	}, spec.Env, spec.Command)
-	c = docker.ContainerConfig{Image: image.ID, WorkingDir: cmp.Or(spec.Workdir, image.Config.WorkingDir), Cmd: spec.Command,
+	c = docker.ContainerConfig{Image: image.ID, WorkingDir: spec.containerWorkdir(s.dir, image.Config.WorkingDir), Cmd: spec.Command,
 		Labels:       map[string]string{taskDirLabel: s.dir, taskLabel: spec.TaskID, nodeLabel: spec.NodeID},
 		AttachStdout: true, AttachStderr: true}
 	if len(spec.Command) > 0 && !spec.UseEntrypoint {
 		c.Entrypoint = []string{""} // bypass the image's entrypoint, so the command runs as it would on the host
 	}
-	setContainerEnv(&c, image.Config.Env, spec)
-	if spec.Workdir == "" && (c.WorkingDir == "" || c.WorkingDir == "/" || spec.CheckpointDir == "." || spec.HasCode) {
-		c.WorkingDir = spec.defaultWorkdir(s.dir)
-	}
-	if spec.HasStableWorkdir && processsetup.Getenv(c.Env, "PWD") == "" {
-		c.Env = append(c.Env, "PWD="+c.WorkingDir)
-	}
+	c.Env = spec.containerEnv(image.Config.Env, c.WorkingDir)
 	credential, startErr := t.chooseUser(&c, image.Config.User)
 	if startErr != nil {
 		return docker.ContainerConfig{}, startErr
@@ -76,10 +71,7 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	h.LogConfig.Type, h.RestartPolicy.Name = "none", "no"
 	h.SecurityOpt = []string{"no-new-privileges"}
 	t.allowRankSyscalls(ctx, h)
-	h.Mounts = containerMounts(s.dir, spec.withPinnedMounts(s.dir))
-	if spec.CheckpointDir != "" && c.WorkingDir != spec.defaultWorkdir(s.dir) {
-		h.Mounts = append(h.Mounts, docker.BindMount(filepath.Join(HomeDir(s.dir), spec.CheckpointDir), filepath.Join(c.WorkingDir, spec.CheckpointDir), false))
-	}
+	h.Mounts = append(containerMounts(s.dir, spec.withPinnedMounts(s.dir)), spec.checkpointMount(s.dir, c.WorkingDir)...)
 	if err := t.passUmask(&c, image); err != nil {
 		return c, newStartError(ExitCannotStart, "cannot pass the umask to the container on node %s: %v", spec.NodeName, err)
 	}
@@ -157,26 +149,46 @@ func (t *containerTask) joinGangNamespaces(ctx context.Context, c *docker.Contai
 
 func (spec Spec) gangContainerName() string { return "llmos-" + spec.NodeID + "-" + spec.Gang }
 
-// setContainerEnv sets c.Env from the spec and the image's environment. References to PATH in the
+// containerWorkdir returns the working directory of the task in dir, given that of its image.
+func (spec Spec) containerWorkdir(dir, image string) string {
+	if image == "" || image == "/" || spec.CheckpointDir == "." || spec.HasCode {
+		image = spec.defaultWorkdir(dir)
+	}
+	return cmp.Or(spec.Workdir, image)
+}
+
+// checkpointMount returns the mount for a checkpoint directory in the working directory of an image, if the task has one.
+func (spec Spec) checkpointMount(dir, workdir string) []docker.Mount {
+	if spec.CheckpointDir == "" || workdir == spec.defaultWorkdir(dir) {
+		return nil
+	}
+	source := filepath.Join(HomeDir(dir), spec.CheckpointDir)
+	return []docker.Mount{docker.BindMount(source, filepath.Join(workdir, spec.CheckpointDir), false)}
+}
+
+// containerEnv returns the variables that override the image's environment. References to PATH in the
 // job's PATH expand to the image's PATH. Library cache variables are added unless the image or the
 // job sets them.
-func setContainerEnv(c *docker.ContainerConfig, image []string, spec Spec) {
-	c.Env = slices.Clone(spec.Env)
-	for i, v := range c.Env {
+func (spec Spec) containerEnv(image []string, workdir string) []string {
+	env := slices.Clone(spec.Env)
+	for i, v := range env {
 		if own, isPath := strings.CutPrefix(v, "PATH="); isPath {
-			c.Env[i] = "PATH=" + taskconventions.ExpandPathVar(own, cmp.Or(processsetup.Getenv(image, "PATH"), taskconventions.DefaultPath))
+			env[i] = "PATH=" + taskconventions.ExpandPathVar(own, cmp.Or(processsetup.Getenv(image, "PATH"), taskconventions.DefaultPath))
 		}
 	}
 	if spec.PythonDir != "" && processsetup.Getenv(spec.Env, "PYTHONPATH") == "" {
-		c.Env = append(c.Env, "PYTHONPATH="+taskconventions.AppendToPathList(processsetup.Getenv(image, "PYTHONPATH"), spec.PythonDir))
-	}
-	if spec.CacheDir == "" {
-		return
+		env = append(env, "PYTHONPATH="+taskconventions.AppendToPathList(processsetup.Getenv(image, "PYTHONPATH"), spec.PythonDir))
 	}
 	isSet := func(name string) bool {
 		return slices.ContainsFunc(slices.Concat(image, spec.Env), func(v string) bool { return strings.HasPrefix(v, name+"=") })
 	}
-	c.Env = append(c.Env, processsetup.CacheEnv(spec.CacheDir, processsetup.Getenv(spec.Env, "HOME"), processsetup.Getenv(spec.Env, "HOME"), isSet)...)
+	if home := processsetup.Getenv(spec.Env, "HOME"); spec.CacheDir != "" {
+		env = append(env, processsetup.CacheEnv(spec.CacheDir, home, home, isSet)...)
+	}
+	if spec.HasStableWorkdir && processsetup.Getenv(env, "PWD") == "" {
+		env = append(env, "PWD="+workdir)
+	}
+	return env
 }
 
 // programEnvVar is the environment variable that holds the path of the llmos binary, which tasks
@@ -219,7 +231,7 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 		mounts = append(mounts, docker.BindMount(spec.InputsDir, "/inputs", true))
 	}
 	for _, parent := range mounts {
-		if parent.Source == spec.InputsDir && spec.UsesContainerRuntime() {
+		if parent.Source == spec.InputsDir && spec.SeesOnlyMounts() {
 			for _, m := range spec.Inputs.below(parent.Target) {
 				mounts = append(mounts, docker.BindMount(m.Source, m.Target, m.ReadOnly))
 			}
@@ -256,17 +268,8 @@ func hostMemoryBytes() int64 {
 func (t *containerTask) newImageResolver() *container.ImageResolver {
 	s := t.shim
 	return &container.ImageResolver{Client: t.client, Name: s.spec.Image, Node: s.spec.NodeName, Store: container.ImageStore{Dir: s.spec.ImageStoreDir}, Retry: t.retryTransient, LogNotice: s.logNotice,
+		Pinned: cmp.Or(t.resolvedImage, s.spec.PinnedImage), Access: s.spec.Registry,
 		SetWaitReason: func(what string) { s.status.update(false, func(st *Status) { st.WaitReason = what }) }}
-}
-
-// resolveImage resolves the task's image, or peerImage if set.
-func (t *containerTask) resolveImage(ctx context.Context, finder *container.ImageResolver) (image docker.Image, err error) {
-	if t.peerImage != (container.ResolvedImage{}) {
-		image, t.resolvedImage, err = finder.ResolvePeerImage(ctx, t.peerImage)
-	} else {
-		image, t.resolvedImage, err = finder.Resolve(ctx)
-	}
-	return image, err
 }
 
 // checkCommandExists returns an error if the task's command is missing or not executable in the

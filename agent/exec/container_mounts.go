@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -85,33 +86,45 @@ func pinMounts(dir string, spec Spec) *startError {
 }
 
 func pinMount(spec Spec, m Mount, pin string) error {
-	allowed, err := openAllowedDir(spec, m)
-	if err != nil {
-		return err
-	}
-	defer allowed.Close()
-	rel, err := filepath.Rel(m.AllowedDir, m.Source)
-	if err != nil {
-		return err
-	}
-	source, err := allowed.OpenFile(rel, unix.O_PATH|unix.O_NOFOLLOW, 0)
+	source, err := openMountSource(spec, m)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	descriptor := fmt.Sprintf("/proc/self/fd/%d", source.Fd())
 	info, err := source.Stat()
 	if err != nil {
 		return err
 	}
-	// The agent has checked m.Source, which had no symbolic links then.
-	if real, _ := os.Readlink(descriptor); real != m.Source || info.Mode()&fs.ModeSymlink != 0 {
-		return errors.New("the path was replaced while the task started; run the job again")
-	}
 	if err := createMountPoint(pin, info.IsDir()); err != nil {
 		return err
 	}
-	return unix.Mount(descriptor, pin, "", unix.MS_BIND|unix.MS_REC, "")
+	return unix.Mount(descriptorPath(source), pin, "", unix.MS_BIND|unix.MS_REC, "")
+}
+
+func descriptorPath(f *os.File) string { return fmt.Sprintf("/proc/self/fd/%d", f.Fd()) }
+
+// openMountSource opens the source of m with the permissions of the task's user.
+func openMountSource(spec Spec, m Mount) (*os.File, error) {
+	allowed, err := openAllowedDir(spec, m)
+	if err != nil {
+		return nil, err
+	}
+	defer allowed.Close()
+	rel, err := filepath.Rel(m.AllowedDir, m.Source)
+	if err != nil {
+		return nil, err
+	}
+	source, err := allowed.OpenFile(rel, unix.O_PATH|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	// The agent has checked m.Source, which had no symbolic links then.
+	real, _ := os.Readlink(descriptorPath(source))
+	if info, err := source.Stat(); err != nil || real != m.Source || info.Mode()&fs.ModeSymlink != 0 {
+		source.Close()
+		return nil, cmp.Or(err, errors.New("the path was replaced while the task started; run the job again"))
+	}
+	return source, nil
 }
 
 // checkMountedWorkdir rejects a container's working directory that is in a pinned mount, if the

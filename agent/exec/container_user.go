@@ -1,14 +1,10 @@
 package exec
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -37,13 +33,18 @@ func (t *containerTask) chooseUser(c *docker.ContainerConfig, image string) (*sy
 		return credential, nil
 	case name == "":
 		name = image
-		c.Env = slices.DeleteFunc(slices.Clone(c.Env), func(v string) bool { // keep the home directory that the image defines
-			home, isHome := strings.CutPrefix(v, "HOME=")
-			return isHome && (home == HomeDir(t.shim.dir) || home == HomeDir(t.shim.spec.ShortDir) || home == StableWorkdir)
-		})
+		c.Env = t.shim.spec.withoutPrivateHome(t.shim.dir, c.Env)
 	}
 	c.User, t.userFromImage = name, true
 	return nil, nil
+}
+
+// withoutPrivateHome returns env without the default value of HOME, so that an image's user keeps the image's home directory.
+func (spec Spec) withoutPrivateHome(dir string, env []string) []string {
+	return slices.DeleteFunc(slices.Clone(env), func(v string) bool {
+		home, isHome := strings.CutPrefix(v, "HOME=")
+		return isHome && (home == HomeDir(dir) || home == HomeDir(spec.ShortDir) || home == StableWorkdir)
+	})
 }
 
 // grantDirsToImageUser makes a user defined by the image the owner of the task's directories. With
@@ -54,13 +55,7 @@ func (t *containerTask) grantDirsToImageUser(ctx context.Context, c docker.Conta
 		return nil
 	}
 	spec := t.shim.spec
-	user, err := container.LookupImageUser(ctx, t.user, func(ctx context.Context, path string) (io.ReadCloser, error) {
-		file, err := t.client.CopyFromContainer(ctx, t.id, path)
-		if docker.IsNotFound(err) {
-			return nil, nil
-		}
-		return file, err
-	})
+	user, err := container.LookupImageUser(ctx, t.user, t.openArchive)
 	if errors.Is(err, container.ErrUnknownUser) {
 		return t.unknownUserError()
 	}
@@ -107,58 +102,7 @@ func (t *containerTask) ensureTmpDir(ctx context.Context) {
 	}
 }
 
-// copyOutResults copies the declared results of a successful task from the container's working
-// directory to the task's home directory, where the agent collects results. A result that already
-// exists in the home directory is not copied. After an error, a result can be incomplete.
-func (t *containerTask) copyOutResults(o stopCause) error {
-	home := HomeDir(t.shim.dir)
-	if t.workdir == t.shim.spec.defaultWorkdir(t.shim.dir) || t.exit.code != 0 || o.stopRequested || o.failReason != "" {
-		return nil
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	done := make(chan error, 1)
-	go func() {
-		var failures error // the other results are still copied, so that the owner can pull them
-		for _, path := range t.shim.spec.Results {
-			if err := t.copyOutResult(ctx, home, path); err != nil && !docker.IsNotFound(err) {
-				failures = cmp.Or(failures, fmt.Errorf("cannot copy the result %s out of the container: %w", path, err))
-			}
-		}
-		done <- failures
-	}()
-	select {
-	case err := <-done:
-		return err
-	case <-t.shim.killCh:
-		cancel()
-		return <-done
-	}
-}
-
-func (t *containerTask) copyOutResult(ctx context.Context, home, path string) error {
-	into, err := os.OpenRoot(home)
-	if err != nil {
-		return err
-	}
-	defer into.Close()
-	if _, err := into.Lstat(path); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
-		return nil // the result exists, or is behind the link to the tmpfs
-	}
-	files, err := t.openResult(ctx, filepath.Join("/", t.workdir, path))
-	if err != nil {
-		return err
-	}
-	defer files.Close()
-	uid, gid := -1, -1
-	var stat syscall.Stat_t
-	if os.Geteuid() == 0 && syscall.Stat(home, &stat) == nil {
-		uid, gid = int(stat.Uid), int(stat.Gid)
-	}
-	return container.ExtractTar(files, into, path, uid, gid)
-}
-
-// openResult returns a tar archive of a path in the container. A result in a pinned mount is read
+// openResult implements resultOpener. A result in a pinned mount is read
 // from the host with the permissions of the task's user, because the runtime would read it as root.
 func (t *containerTask) openResult(ctx context.Context, path string) (io.ReadCloser, error) {
 	m, rel, isPinned := t.shim.spec.pinnedMountOf(path)
@@ -166,17 +110,20 @@ func (t *containerTask) openResult(ctx context.Context, path string) (io.ReadClo
 	case t.unpinErr != nil:
 		return nil, t.unpinErr
 	case !isPinned:
-		return t.client.CopyFromContainer(ctx, t.id, path)
+		return t.openArchive(ctx, path)
 	}
 	allowed, err := openAllowedDir(t.shim.spec, m)
 	if err != nil {
 		return nil, err
 	}
-	r, w := io.Pipe()
-	go func() {
-		defer allowed.Close()
-		defer context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })()
-		w.CloseWithError(container.WriteTar(w, allowed, rel))
-	}()
-	return r, nil
+	return streamTar(ctx, allowed, rel, func() { allowed.Close() }), nil
+}
+
+// openArchive returns a tar archive of a path in the container, or nil if the path does not exist.
+func (t *containerTask) openArchive(ctx context.Context, path string) (io.ReadCloser, error) {
+	file, err := t.client.CopyFromContainer(ctx, t.id, path)
+	if docker.IsNotFound(err) {
+		return nil, nil
+	}
+	return file, err
 }

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"llmos/agent/exec/container"
 )
 
 // The control connection carries JSON lines: requests from the agent to the shim, and statuses in
@@ -21,20 +19,19 @@ import (
 
 // controlRequest is a request from the agent to a shim.
 type controlRequest struct {
-	Op         string                   `json:"op"`               // an op constant, such as opStop
-	Reason     string                   `json:"reason,omitempty"` // opFail: the failure reason
-	Graceful   bool                     `json:"gentle,omitempty"` // opFail: send the stop signal and allow the grace period before killing
-	Image      *container.ResolvedImage `json:"image,omitempty"`  // opUseImage: the image for a task held at the start barrier
-	RecordDir  string                   `json:"record,omitempty"` // opContinueAsTask: the directory of the new task
-	PeerFailed bool                     `json:"bereft,omitempty"` // opStop: end the grace period once checkpoint writes stop
-	Hung       bool                     `json:"hung,omitempty"`   // opStop: first write stack traces to the task log
+	Op         string `json:"op"`                  // an op constant, such as opStop
+	Reason     string `json:"reason,omitempty"`    // opFail: the failure reason
+	Graceful   bool   `json:"gentle,omitempty"`    // opFail: send the stop signal and allow the grace period before killing
+	Blameless  bool   `json:"blameless,omitempty"` // opFail: the failure of a task that has not started uses no retry
+	RecordDir  string `json:"record,omitempty"`    // opContinueAsTask: the directory of the new task
+	PeerFailed bool   `json:"bereft,omitempty"`    // opStop: end the grace period once checkpoint writes stop
+	Hung       bool   `json:"hung,omitempty"`      // opStop: first write stack traces to the task log
 
 	oom bool // opFail: the shim itself detected an OOM kill
 }
 
 const (
 	opRelease        = "begin"
-	opUseImage       = "image"
 	opContinueAsTask = "next"
 	opReloadHosts    = "hosts"
 	opStop           = "stop"

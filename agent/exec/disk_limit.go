@@ -86,9 +86,10 @@ func diskScanInterval(left int64, took time.Duration) time.Duration {
 }
 
 // DiskUsage returns the bytes used by the home and temporary directories of the task in dir, and by the
-// task's changes to its environment.
+// task's changes to its environment or its image.
 func DiskUsage(dir string) int64 {
 	shared, _ := os.Readlink(TempDir(dir))
-	sum, _ := diskusage.AllocatedBytes([]string{LocalHomeDir(dir), cmp.Or(shared, TempDir(dir)), EnvironmentLayersDir(dir)}, nil)
+	dirs := []string{LocalHomeDir(dir), cmp.Or(shared, TempDir(dir)), EnvironmentLayersDir(dir), ImageLayersDir(dir)}
+	sum, _ := diskusage.AllocatedBytes(dirs, nil)
 	return sum
 }

@@ -191,7 +191,9 @@ func (d *Driver) shimCommand(path, slot, namespaceRole string) *osexec.Cmd {
 // that no shim has received the task.
 func (d *Driver) StartTask(dir string, spec Spec) (*Handle, error) {
 	defer func() { d.poolFor(spec).Fill() }()
-	spec.Account = processsetup.ResolveAccount(spec.User, spec.NodeName)
+	if spec.Imported == nil {
+		spec.Account = processsetup.ResolveAccount(spec.User, spec.NodeName)
+	}
 	release := d.startLimiter.Acquire()
 	w, err := d.assignToShim(dir, &spec)
 	if err != nil {

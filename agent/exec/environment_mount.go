@@ -33,8 +33,8 @@ func (m EnvironmentMount) CanMount() bool {
 	return sandbox.View{Overlays: []sandbox.Overlay{m.overlay()}}.CanEnter()
 }
 
-// InputMounts describes the inputs that a task gets from the node's copies. Docker and Podman mount each input read-only.
-// Other tasks get an overlay on Spec.InputsDir.
+// InputMounts describes the inputs that a task gets from the node's copies. With Spec.SeesOnlyMounts, each input
+// is a read-only mount. Other tasks get an overlay on Spec.InputsDir.
 type InputMounts struct {
 	Copies map[string]string `json:"copies"` // by the path of an input; a copy has the input at that path
 	Upper  string            `json:"upper"`  // receives the task's changes
@@ -50,7 +50,10 @@ func (m InputMounts) below(dir string) (mounts []Mount) {
 }
 
 // UsesContainerRuntime reports whether Docker or Podman runs the task.
-func (spec Spec) UsesContainerRuntime() bool { return spec.Image != "" && spec.ApptainerPath == "" }
+func (spec Spec) UsesContainerRuntime() bool { return spec.SeesOnlyMounts() && spec.Imported == nil }
+
+// SeesOnlyMounts reports whether the task gets no files of the host but its mounts. Apptainer instead starts in the task's view.
+func (spec Spec) SeesOnlyMounts() bool { return spec.Image != "" && spec.ApptainerPath == "" }
 
 // overlays returns the overlays of a task's view.
 func (spec Spec) overlays() (all []sandbox.Overlay) {

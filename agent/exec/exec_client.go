@@ -75,7 +75,15 @@ func (s *ExecSession) openStdio(dir string, b ExecRequest) (childEnds []*os.File
 	if !b.Terminal {
 		return s.openPipes()
 	}
-	master, terminal, err := pty.Open()
+	var spec Spec
+	if _, err := readJSON(dir, specFile, &spec); err != nil {
+		return nil, err
+	}
+	open := pty.Open
+	if spec.Imported != nil {
+		open = func() (master, terminal *os.File, err error) { return openImageTerminal(dir) }
+	}
+	master, terminal, err := open()
 	if err != nil {
 		return nil, fmt.Errorf("open a terminal: %w", err)
 	}
@@ -88,15 +96,11 @@ func (s *ExecSession) openStdio(dir string, b ExecRequest) (childEnds []*os.File
 	if err := s.Resize(b.Rows, b.Cols); err != nil {
 		return childEnds, err
 	}
-	return childEnds, chownTerminal(dir, terminal)
+	return childEnds, chownTerminal(spec, terminal)
 }
 
 // chownTerminal makes the task's user the owner of the terminal, as login(1) does.
-func chownTerminal(dir string, terminal *os.File) error {
-	var spec Spec
-	if _, err := readJSON(dir, specFile, &spec); err != nil {
-		return err
-	}
+func chownTerminal(spec Spec, terminal *os.File) error {
 	if spec.Account == nil { // an older agent started the task
 		spec.Account = processsetup.ResolveAccount(spec.User, spec.NodeName)
 	}

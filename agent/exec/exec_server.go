@@ -190,6 +190,14 @@ func (s *shim) handleExec(c *net.UnixConn) {
 // private /tmp, in its environment, or behind a link to StableWorkdir. Only the fork thread can see those
 // directories.
 func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
+	if s.image != nil && len(spec.Command) > 0 {
+		l = newImageLaunchConfig(s.dir, spec)
+		l.env = lastValues(l.env)
+		l.image = s.image
+		return l, nil
+	} else if s.image != nil {
+		return l, newStartError(ExitCannotStart, "the task has no command")
+	}
 	if spec.Isolation.Tag == 0 && !spec.hasStablePaths() && spec.Environment.Dir == "" || spec.ApptainerPath != "" {
 		return newLaunchConfig(s.dir, spec, s.fileAccess(), false)
 	}

@@ -14,7 +14,7 @@ import (
 // can change. The access has the rights of the task's user, and hides what the task's sandbox or
 // container hides. See "Paths that a task controls" in DESIGN.md.
 func taskFileAccess(dir string, spec Spec) *taskfs.Access {
-	if spec.Image == "" || spec.ApptainerPath != "" {
+	if !spec.SeesOnlyMounts() {
 		view := newTaskSandbox(dir, spec).view
 		return taskfs.NewAccess(spec.Account.Credential(), slices.AppendSeq(slices.Clip(view.Hidden), maps.Keys(view.Replaced)), view.Visible)
 	}

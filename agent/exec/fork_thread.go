@@ -94,7 +94,6 @@ func (f *forkThread) startExec(l launchConfig, files []*os.File, terminal bool) 
 
 // fork starts a process in the task's cgroup. It must be called on the fork thread.
 func (f *forkThread) fork(l launchConfig, files []*os.File, terminal bool) (pid int, err error) {
-	attr := &syscall.SysProcAttr{Setsid: true, Setctty: terminal, Credential: l.credential, Pdeathsig: syscall.SIGKILL}
 	if l.apptainer != nil {
 		l.argv, l.env = l.apptainer.Argv(), l.apptainer.Environment([]string{"PATH=" + os.Getenv("PATH"), taskDirEnvPrefix + l.dir})
 	}
@@ -105,11 +104,19 @@ func (f *forkThread) fork(l launchConfig, files []*os.File, terminal bool) (pid 
 		unix.Umask(mask)
 		defer unix.Umask(taskconventions.DefaultUmask)
 	}
-	oomscore.StartKillable(f.oomScore, func() {
-		pid, err = cgroup.ForkExecInGroup(f.group.Dir, l.path, l.argv, &syscall.ProcAttr{Dir: l.workdir, Env: l.env,
-			Files: []uintptr{files[0].Fd(), files[1].Fd(), files[2].Fd()}, Sys: attr})
-	})
-	return pid, err
+	forkExec := func(l launchConfig, files []*os.File) (pid int, err error) {
+		attr := &syscall.ProcAttr{Dir: l.workdir, Env: l.env}
+		attr.Sys = &syscall.SysProcAttr{Setsid: true, Setctty: terminal, Credential: l.credential, Pdeathsig: syscall.SIGKILL}
+		for _, file := range files {
+			attr.Files = append(attr.Files, file.Fd())
+		}
+		oomscore.StartKillable(f.oomScore, func() { pid, err = cgroup.ForkExecInGroup(f.group.Dir, l.path, l.argv, attr) })
+		return pid, err
+	}
+	if l.image != nil {
+		return l.image.start(l, files, forkExec)
+	}
+	return forkExec(l, files)
 }
 
 // chownPipes makes user the owner of the pipes among files. A process opens /dev/stdout and

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/agent/exec/container"
 	"llmos/agent/exec/procfs"
 	"llmos/proto/util/ctxtime"
 )
@@ -53,10 +52,9 @@ func (h *Handle) Err() error {
 // Release starts a task that is held at the start barrier. It does not wait.
 func (h *Handle) Release() { h.sendRequest(controlRequest{Op: opRelease}) }
 
-// UsePeerImage makes a task that is held at the start barrier use the image that another rank
-// resolved. It does not wait.
-func (h *Handle) UsePeerImage(image container.ResolvedImage) {
-	h.sendRequest(controlRequest{Op: opUseImage, Image: &image})
+// Reject ends a task that is held at the start barrier, for a reason that is not the job's fault. It does not wait.
+func (h *Handle) Reject(reason string) {
+	h.sendRequest(controlRequest{Op: opFail, Reason: reason, Blameless: true})
 }
 
 // Stop sends the stop signal to the task, and kills the task after the grace period. It does not
@@ -117,7 +115,7 @@ func (r controlRequest) isSupersededBy(by controlRequest) bool {
 	if r.Op == opFail && r.Graceful {
 		return by.Op == opKill || by.Op == opFail && !by.Graceful
 	}
-	return r.Op != opKill && r.Op != opFail && (r.Op == "" || r.Op == opUseImage || by.Op != opRelease && by.Op != opUseImage)
+	return r.Op != opKill && r.Op != opFail && (r.Op == "" || by.Op != opRelease)
 }
 
 // signalShim sends a signal to the shim that has claimed the task in dir. It returns the shim's PID,

@@ -53,6 +53,8 @@ type launchConfig struct {
 	umask      string // see Spec.Umask
 
 	apptainer *container.ApptainerCommand // nil unless the task runs in Apptainer
+	image     *imageTask                  // nil unless the task runs an imported image
+	imageName string
 	// If set, path is unknown until the fork thread has entered the sandbox and called this function.
 	findProgram func(*launchConfig) *startError
 
@@ -66,7 +68,7 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 		return launchConfig{}, startErr
 	}
 	private := privateDirs(dir, spec)
-	if spec.Workdir == "" || spec.ApptainerPath != "" {
+	if spec.Workdir == "" || spec.Image != "" {
 		private = append(private, checkpointPathDirs(HomeDir(dir), spec.CheckpointDir)...)
 	}
 	if startErr := createPrivateDirs(private, spec, credential); startErr != nil {
@@ -88,6 +90,9 @@ func accessInSandbox(spec Spec) *taskfs.Access {
 // It changes no files. With needsSandbox, the program may exist only in the task's mount namespace, so
 // the result has findProgram instead of a path.
 func newLaunchConfig(dir string, spec Spec, access *taskfs.Access, needsSandbox bool) (launchConfig, *startError) {
+	if spec.Imported != nil {
+		return newImageLaunchConfig(dir, spec), nil
+	}
 	files, err := access.Root()
 	if err != nil {
 		return launchConfig{}, newStartError(ExitCannotStart, "the task was not started on node %s: %v", spec.NodeName, starterror.Wrap(starterror.Node, false, err))

@@ -10,7 +10,7 @@ import (
 	"llmos/agent/exec/procfs"
 )
 
-// QueueIsolation holds the settings of a task in an isolated queue. It is zero for other tasks.
+// QueueIsolation holds the settings of a task in an isolated queue. Ranks in an imported image can have only SharedMemDir.
 type QueueIsolation struct {
 	Tag          cgroup.QueueTag `json:"tag"` // only tasks with the same tag can connect to each other
 	SharedMemDir string          `json:"shm"` // replaces /dev/shm; Spec.AttemptTempDir replaces /tmp

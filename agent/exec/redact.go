@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"io"
 	"slices"
+
+	"llmos/proto/registryauth"
 )
 
 // minRedactedBytes is the minimum length of a secret that is redacted from logs. Shorter values
@@ -14,6 +16,8 @@ const minRedactedBytes = 12
 type loadedSecrets struct {
 	env        []string // NAME=value pairs
 	redactions []redaction
+
+	registryLogins registryauth.File
 }
 
 type redaction struct{ value, placeholder []byte }

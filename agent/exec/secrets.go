@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/proto/registryauth"
 	"llmos/proto/taskconventions"
 )
 
@@ -128,6 +129,10 @@ func RemoveUnusedSecrets(memory, node string, needed func(task string) bool) {
 	}
 }
 
+// RegistryLoginsName is the name of the Secret with the registry logins of the task's queue. No job can give this name to a
+// secret. The shim deletes the file before the task starts.
+const RegistryLoginsName = ".registry-logins"
+
 // Paths returns the secret files and their directory. The task's user must own these paths.
 func (f SecretFiles) Paths() (paths []string) {
 	if f.Dir == "" {
@@ -135,7 +140,9 @@ func (f SecretFiles) Paths() (paths []string) {
 	}
 	entries, _ := os.ReadDir(f.Dir)
 	for _, e := range entries {
-		paths = append(paths, filepath.Join(f.Dir, e.Name()))
+		if e.Name() != RegistryLoginsName {
+			paths = append(paths, filepath.Join(f.Dir, e.Name()))
+		}
 	}
 	return append(paths, f.Dir)
 }
@@ -164,6 +171,14 @@ func (f SecretFiles) load() (o loadedSecrets, err error) {
 		value, err := os.ReadFile(filepath.Join(f.Dir, e.Name()))
 		if err != nil {
 			return o, fmt.Errorf("read secret %s: %w", e.Name(), err)
+		}
+		if e.Name() == RegistryLoginsName {
+			if o.registryLogins, err = registryauth.Parse(value); err != nil {
+				return o, fmt.Errorf("secret %s is %w", registryauth.SecretName, err)
+			}
+			if err := os.Remove(filepath.Join(f.Dir, e.Name())); err != nil {
+				return o, err
+			}
 		}
 		if slices.Contains(f.Env, e.Name()) {
 			if slices.Contains(value, 0) {

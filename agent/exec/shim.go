@@ -38,8 +38,12 @@ func ShimMain(args []string) int {
 	slot := flags.String("cgroup", "", "name of the cgroup to create")
 	namespaceRole := flags.String(namespaceFlag, "", "role of this process in its PID namespace")
 	umask := flags.String(umaskFlag, "", "run the arguments with this umask, instead of a task")
+	isEntering := flags.Bool(enterImageFlag, false, "start a program in an imported image, instead of a task")
 	if err := flags.Parse(args); err != nil {
 		return ExitCannotStart
+	}
+	if *isEntering {
+		return enterImage()
 	}
 	if *umask != "" {
 		return execWithUmask(*umask, flags.Args())
@@ -73,7 +77,7 @@ func ShimMain(args []string) int {
 	}
 	os.Stdin.Close()
 	d := newAgentConn(agent, func(dir string) *shim {
-		return &shim{dir: dir, status: newStatusBroadcaster(), sigchld: children, sigterm: terminated, releaseCh: make(chan struct{}, 1), peerImageCh: make(chan container.ResolvedImage, 1),
+		return &shim{dir: dir, status: newStatusBroadcaster(), sigchld: children, sigterm: terminated, releaseCh: make(chan struct{}, 1),
 			stopCh: make(chan struct{}, 1), killCh: make(chan struct{}, 1), failCh: make(chan controlRequest, 1), now: time.Now}
 	})
 	group := strings.Clone(*slot) // SetGroupInCmdline overwrites the memory behind *slot
@@ -113,14 +117,14 @@ type shim struct {
 	sigterm         <-chan os.Signal
 	terminatedAt    time.Time // when the shim last received SIGTERM; see host_shutdown.go
 	releaseCh       chan struct{}
-	peerImageCh     chan container.ResolvedImage // another rank's image, for a task held at the start barrier
-	stopCh          chan struct{}                // holds a stop request until the supervisor reads it
+	stopCh          chan struct{} // holds a stop request until the supervisor reads it
 	killCh          chan struct{}
 	failCh          chan controlRequest
 	peerFailed      atomic.Bool // stopped because another rank of the gang failed
 	hung            atomic.Bool // stopped because the attempt hangs
 	execs           execLimiter
 	egress          egressState
+	image           *imageTask     // nil unless the task runs an imported image
 	launchAccess    *taskfs.Access // set before the task's process starts; nil for Docker and Podman
 	secrets         loadedSecrets
 	trainer         trainerWatcher
@@ -232,6 +236,7 @@ func (s *shim) executeTask() Exit {
 	if s.secrets, err = s.spec.Secrets.load(); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task was not started on node %s: %v", s.spec.NodeName, err))
 	}
+	s.spec.Registry.Logins = s.secrets.registryLogins
 	s.secrets = s.secrets.withServiceKey(s.spec.Env)
 	s.spec.Env = append(s.spec.Env, s.secrets.env...)
 	stopRenewals := s.startOutputLeases()
@@ -257,6 +262,7 @@ func (s *shim) executeTask() Exit {
 	if s.spec.UsesContainerRuntime() {
 		return s.executeContainer()
 	}
+	defer func() { s.image.close() }()
 	if o, startErr := s.startProcess(); startErr != nil {
 		return s.exitBeforeStart(o, startErr)
 	}
@@ -286,6 +292,9 @@ func (s *shim) executeTask() Exit {
 		if s.spec.Environment.Base != "" {
 			dirs = append(dirs, s.spec.Environment.Dir)
 		}
+		if s.image != nil {
+			dirs = append(dirs, ImageLayersDir(s.dir))
+		}
 		go s.enforceDiskLimit(done, dirs, s.tree.group.PIDs)
 	}
 	if len(s.spec.Volumes) > 0 {
@@ -302,7 +311,11 @@ func (s *shim) executeTask() Exit {
 	stopPauses := s.startPauseServer(s.pauseProcesses)
 	o := s.supervise()
 	stopPauses()
-	return s.finalizeExit(id, o, s.describeExit(s.tree.status))
+	end := s.describeExit(s.tree.status)
+	if s.image != nil {
+		s.copyOutResults(&o, end.code, s.spec.Imported.Workdir, s.image.openResult)
+	}
+	return s.finalizeExit(id, o, end)
 }
 
 // startExecServer listens on the exec socket and returns a function that stops the server. Requests
@@ -357,6 +370,9 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	}
 	if len(s.spec.GPUVariables) > 0 {
 		processsetup.ResolveGPUIndices(s.spec.GPUVariables, func(file string) bool { return cgroup.AllowsDevice(s.forkThread.group.DeviceRules, file) }, l.env, l.argv)
+	}
+	if o, startErr = s.openImage(&l); startErr != nil {
+		return o, startErr
 	}
 	if o, startErr = s.waitForRelease(); startErr != nil {
 		return o, startErr

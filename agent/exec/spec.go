@@ -139,6 +139,10 @@ type Spec struct {
 	Cgroup              string                `json:"cgroup"`                // name of the task's cgroup; set by the Driver
 	ImageStoreDir       string                `json:"images,omitempty"`      // directory that tracks pulled images; set by the Driver
 
+	PinnedImage container.ResolvedImage  `json:"pinned_image,omitzero"` // replaces the tag in Image
+	Registry    container.RegistryAccess `json:"registry,omitzero"`
+	Imported    *ImportedImage           `json:"imported,omitempty"` // set if the sandbox runs Image; see UseImage
+
 	// Device files that grant access to the task's own MIG slices.
 	CapabilityFiles []string `json:"capability_files,omitempty"`
 
@@ -204,9 +208,10 @@ func (spec Spec) isBoundToAttempt() bool {
 
 // isSandboxed reports whether the task's files and processes are separated from other attempts. A
 // task that runs as root or as the agent's user could leave a sandbox, so nothing is hidden from it.
+// In an imported image, root lacks the capabilities for that.
 func (spec Spec) isSandboxed() bool {
 	user := spec.Account.Credential()
-	return spec.HiddenDir != "" && user != nil && user.Uid != 0
+	return spec.HiddenDir != "" && (user != nil && user.Uid != 0 || spec.Imported != nil)
 }
 
 // grantedDevices returns the device files that the task may open because of its allocation.

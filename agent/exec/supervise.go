@@ -30,19 +30,6 @@ func (s *shim) handleRequest(o controlRequest) {
 		}
 	case opRelease:
 		target = s.releaseCh
-	case opUseImage:
-		if o.Image == nil {
-			return
-		}
-		select { // the latest image wins
-		case <-s.peerImageCh:
-		default:
-		}
-		select {
-		case s.peerImageCh <- *o.Image:
-		default: // another connection has just sent an image
-		}
-		return
 	case opReloadHosts:
 		s.egress.reload(s.dir)
 		return
@@ -71,12 +58,14 @@ type stopCause struct {
 	failReason    string // reason of a fail request that preceded any stop request
 	graceful      bool   // the fail request was graceful, so even exit code 0 is a failure
 	oom           bool   // the fail request was caused by an OOM kill
+	blameless     bool   // see controlRequest.Blameless
 	hadLeftovers  bool   // other processes outlived the first process
 }
 
 // recordFailure records a fail request.
 func (c *stopCause) recordFailure(reason controlRequest) {
 	c.failReason, c.graceful, c.oom = reason.Reason, c.graceful || reason.Graceful, reason.oom
+	c.blameless = reason.Blameless
 }
 
 // waitForRelease reports the task as ready and blocks until the agent releases the task, if the
@@ -94,7 +83,7 @@ func (s *shim) waitForRelease() (o stopCause, startErr *startError) {
 	case <-s.killCh:
 		o.stopRequested = true
 	case reason := <-s.failCh:
-		o.failReason = reason.Reason
+		o.recordFailure(reason)
 	}
 	return o, errStoppedBeforeStart
 }
@@ -109,7 +98,7 @@ func (s *shim) exitBeforeStart(o stopCause, startErr *startError) Exit {
 	if o.stopRequested {
 		exit.State, exit.Code, exit.Reason, exit.Blameless = Stopped, 0, "stopped before it was started", false
 	} else if o.failReason != "" {
-		exit.Reason, exit.Blameless = o.failReason, false
+		exit.Reason, exit.Blameless = o.failReason, o.blameless
 	}
 	return exit
 }

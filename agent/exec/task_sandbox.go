@@ -24,6 +24,9 @@ type taskSandbox struct {
 
 // newTaskSandbox returns the sandbox of the task in dir.
 func newTaskSandbox(dir string, spec Spec) taskSandbox {
+	if spec.Imported != nil { // the image has its own mount namespace, and enterImage applies the seccomp filter
+		return taskSandbox{needsDomain: !spec.InPIDNamespace, inheritsDomain: spec.InAttemptDomain, nodeName: spec.NodeName}
+	}
 	mounts := spec.ApptainerPath != "" || spec.NestsContainers
 	b := taskSandbox{inheritsView: spec.InheritsView, inheritsDomain: spec.InAttemptDomain, confined: spec.Confined,
 		allowNamespaces: mounts || spec.HiddenDir == "", nodeName: spec.NodeName}

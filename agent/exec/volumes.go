@@ -95,7 +95,7 @@ func (v Volume) chown(user *syscall.Credential) error {
 // chownVolumesToRoot is chownVolumes for a process task that runs as the agent's user, if that user is root.
 // Programs such as git and ssh reject another user's files. A container's user may not be known yet.
 func chownVolumesToRoot(spec Spec) *startError {
-	if os.Geteuid() == 0 && spec.Image == "" {
+	if os.Geteuid() == 0 && (spec.Image == "" || spec.Imported != nil) {
 		return chownVolumes(spec, &syscall.Credential{})
 	}
 	for _, v := range spec.Volumes {

@@ -29,13 +29,20 @@ func (f *findings) checkAMD(s AgentSettings, r Facts) {
 	}
 }
 
-// checkContainers checks that a container runtime is available and can give containers access to
-// GPUs.
+// checkContainers checks that the agent or a container runtime can run images, and can give them access to GPUs.
 func (f *findings) checkContainers(s AgentSettings, r Facts) {
 	c := r.Containers
+	hasSandbox := r.AgentUser.UID == 0 && !s.NoLandlock && !s.NoImageSandbox && !r.Kernel.NoNamespaces && !r.Kernel.isOlderThan(5, 12)
+	lacksCDI := !s.NoDevices && len(r.NVIDIA.GPUs) > 0 && !c.CDI
+	const installCDI = "install nvidia-container-toolkit, then run: sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"
 	switch {
+	case hasSandbox && !lacksCDI && (c.Socket != "" || s.RuntimeSocket == ""):
+		f.addOK("containers", "the agent runs images itself, so it needs no container runtime")
+	case hasSandbox && lacksCDI && c.Socket == "" && c.Apptainer == "":
+		f.addWarning("containers", installCDI, "the GPUs have no CDI specification, so jobs with an image cannot run on this host")
 	case c.Socket == "" && s.RuntimeSocket != "":
-		f.addWarning("containers", "start the container runtime, or select its socket with --engine", "%s is not a socket, so jobs with an image cannot run on this host", s.RuntimeSocket)
+		f.addWarning("containers", "start the container runtime, or select its socket with --engine",
+			"%s is not a socket, so this host has no container runtime", s.RuntimeSocket)
 	case c.Socket == "" && c.Apptainer != "" && c.NoNamespaces:
 		f.addWarning("containers", "raise user.max_user_namespaces with sysctl; on Debian, set kernel.unprivileged_userns_clone to 1 as well",
 			"unprivileged user namespaces are disabled, so %s cannot run images", c.Apptainer)
@@ -46,7 +53,7 @@ func (f *findings) checkContainers(s AgentSettings, r Facts) {
 	case s.NoDevices || len(r.NVIDIA.GPUs) == 0:
 		f.addOK("containers", "a container runtime is listening at %s", c.Socket)
 	case !c.CDI && !c.NVIDIARuntime:
-		f.addWarning("containers", "install nvidia-container-toolkit, then run: sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml",
+		f.addWarning("containers", installCDI,
 			"the container runtime has neither a CDI specification for the GPUs nor the NVIDIA runtime, so jobs with an image cannot use GPUs on this host")
 	default:
 		f.addOK("containers", "a container runtime is listening at %s, and supports GPUs through %s", c.Socket, map[bool]string{true: "CDI", false: "the NVIDIA runtime"}[c.CDI])

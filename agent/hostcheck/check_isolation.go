@@ -1,7 +1,5 @@
 package hostcheck
 
-import "fmt"
-
 // The Landlock versions that agent/exec/sandbox distinguishes.
 const (
 	minLandlockABI    = 2 // older versions forbid moving files between directories, and are not used
@@ -27,8 +25,6 @@ func (f *findings) checkIsolation(s AgentSettings, r Facts) {
 	default:
 		f.addOK("Landlock", "isolates the tasks of different jobs, even under one Unix user")
 	}
-	var major, minor int
-	_, err := fmt.Sscanf(k.Release, "%d.%d", &major, &minor)
 	switch {
 	case r.AgentUser.UID != 0:
 		f.addWarning("queue isolation", "run the agent as root with --user", "isolated queues cannot use this host, because the agent does not run as root")
@@ -36,7 +32,7 @@ func (f *findings) checkIsolation(s AgentSettings, r Facts) {
 		f.addWarning("queue isolation", "remove --no-landlock", "isolated queues cannot use this host, because the sandbox is disabled")
 	case k.NoNamespaces:
 		f.addWarning("queue isolation", allowNamespaces, "isolated queues cannot use this host, because the agent cannot create namespaces")
-	case err == nil && (major < 5 || major == 5 && minor < 8):
+	case k.isOlderThan(5, 8):
 		f.addWarning("queue isolation", "use Linux 5.8 or later", "isolated queues cannot use this host, unless kernel %s includes the BPF features of Linux 5.8", k.Release)
 	case !k.HasCgroupV2:
 		f.addWarning("queue isolation", "add systemd.unified_cgroup_hierarchy=1 to the kernel command line", "isolated queues cannot use this host, because cgroup v2 is not mounted")

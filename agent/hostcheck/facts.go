@@ -1,6 +1,7 @@
 package hostcheck
 
 import (
+	"fmt"
 	"io/fs"
 	"slices"
 
@@ -117,6 +118,13 @@ type KernelFacts struct {
 	HasCgroupV2  bool     // cgroup v2 is mounted, possibly next to v1
 	Controllers  []string // available cgroup controllers
 	ReadOnly     bool     // the cgroup file system is mounted read-only
+}
+
+// isOlderThan returns false if the release is unknown.
+func (k KernelFacts) isOlderThan(wantMajor, wantMinor int) bool {
+	var major, minor int
+	_, err := fmt.Sscanf(k.Release, "%d.%d", &major, &minor)
+	return err == nil && (major < wantMajor || major == wantMajor && minor < wantMinor)
 }
 
 // User is a user account on the host.

@@ -34,6 +34,7 @@ type AgentSettings struct {
 	Join                    []string
 	NoDevices               bool   // device discovery is disabled or devices are simulated
 	NoLandlock              bool   // the task sandbox is disabled
+	NoImageSandbox          bool   // all images need a container runtime
 	ConfigError, ConfigHint string // error in the agent's configuration and its remedy; empty if valid
 }
 

@@ -2,11 +2,13 @@ package importer
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -40,10 +42,8 @@ func newMemberTransport(ctx context.Context, clusterHosts []string) *memberTrans
 			"an administrator can allow a mirror there with " + importsource.MirrorsEnv + " in the environment of the agents")
 	}
 	t := &memberTransport{mirrors: map[string]bool{}, guarded: newGuardedTransport(check, http.ProxyFromEnvironment)}
-	for mirror := range strings.SplitSeq(os.Getenv(importsource.MirrorsEnv), ",") {
-		if u, err := url.Parse(strings.TrimSpace(mirror)); err == nil && u.Host != "" {
-			t.mirrors[originOf(u)] = true
-		}
+	for _, u := range listMirrors() {
+		t.mirrors[originOf(u)] = true
 	}
 	return t
 }
@@ -96,4 +96,46 @@ func resolveHosts(ctx context.Context, hosts []string) map[netip.Addr]bool {
 	}
 	lookups.Wait()
 	return found
+}
+
+// Transport returns the transport for an import from a registry. It sends plain HTTP only to this host and to mirrors,
+// because the requests have passwords. clusterHosts applies only to a member.
+func Transport(ctx context.Context, isMember bool, clusterHosts []string) http.RoundTripper {
+	if isMember {
+		return secureTransport{newMemberTransport(ctx, clusterHosts)}
+	}
+	return secureTransport{operatorTransport}
+}
+
+type secureTransport struct{ http.RoundTripper }
+
+// RoundTrip implements http.RoundTripper.
+func (t secureTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	addr, _ := netip.ParseAddr(req.URL.Hostname())
+	isLocal := addr.IsLoopback() || req.URL.Hostname() == "localhost"
+	if req.URL.Scheme == "http" && !isLocal && !IsPlainMirror(originOf(req.URL)) {
+		return nil, http.ErrSchemeMismatch
+	}
+	return t.RoundTripper.RoundTrip(req)
+}
+
+// IsPlainMirror reports whether the agent's environment lists a mirror with plain HTTP at a host with an optional port.
+func IsPlainMirror(host string) bool {
+	wanted := originOf(&url.URL{Scheme: "http", Host: host})
+	return slices.ContainsFunc(listMirrors(), func(u *url.URL) bool { return u.Scheme == "http" && originOf(u) == wanted })
+}
+
+func listMirrors() (mirrors []*url.URL) {
+	for mirror := range strings.SplitSeq(os.Getenv(importsource.MirrorsEnv), ",") {
+		if u, err := url.Parse(strings.TrimSpace(mirror)); err == nil && u.Host != "" {
+			mirrors = append(mirrors, u)
+		}
+	}
+	return mirrors
+}
+
+// BlockedReason returns why a transport of this package has refused to connect, or "" if err has another cause.
+func BlockedReason(err error) string {
+	blocked, _ := errors.AsType[blockedAddrError](err)
+	return string(blocked)
 }

@@ -1,9 +1,11 @@
 package nodestatus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"runtime"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -32,6 +34,9 @@ type RuntimeMonitor struct {
 	apptainer     container.DetectedApptainer
 	apptainerPath string // ApptainerFingerprint at the last detection
 
+	// Reports whether the agent's sandbox can give the node's GPUs to images; nil if it runs no images.
+	canAttachGPUs func() bool
+
 	lastSockets     string // RuntimeSocketFingerprint at the last query
 	ticksSinceQuery int
 	// Closed when the runtime disconnects; nil if it is down or not watched.
@@ -43,6 +48,24 @@ func NewRuntimeMonitor(ctx context.Context, socket string, node *NodeRecord, log
 	w := &RuntimeMonitor{socket: socket, node: node, log: log}
 	w.refreshRuntimeStatus(ctx, runtimeInitialTimeout, false)
 	return w
+}
+
+// EnableSandbox makes the node run imported images whenever canAttachGPUs is true. Call it before Run.
+func (m *RuntimeMonitor) EnableSandbox(canAttachGPUs func() bool) {
+	m.canAttachGPUs = canAttachGPUs
+	now := cmp.Or(proto.CloneOf(m.node.Current().GetEngine()), &pb.ContainerEngine{})
+	if now.SandboxArchitecture = m.sandboxArchitecture(); now.SandboxArchitecture == "" {
+		m.log.Warn("images need a container runtime on this node, because a GPU has no CDI specification; " +
+			"to create one, run: nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml")
+	}
+	m.node.Update(func(n *pb.Node) { n.Engine = now })
+}
+
+func (m *RuntimeMonitor) sandboxArchitecture() string {
+	if m.canAttachGPUs == nil || !m.canAttachGPUs() {
+		return ""
+	}
+	return runtime.GOARCH
 }
 
 // Run monitors the runtime until ctx is canceled. It checks the sockets every interval. It queries
@@ -113,6 +136,7 @@ func (m *RuntimeMonitor) refreshRuntimeStatus(ctx context.Context, timeout time.
 	}
 	now := &pb.ContainerEngine{Kind: found.Kind, Version: found.Version, Api: found.API, Socket: found.Socket, Cdi: found.CDI, NvidiaRuntime: found.NVIDIARuntime}
 	m.detectApptainer(timeoutCtx, now)
+	now.SandboxArchitecture = m.sandboxArchitecture()
 	if err == nil && (disconnected || n.GetEngine().GetKind() == "") && m.onRecovered != nil {
 		defer m.onRecovered()
 	}
@@ -123,7 +147,7 @@ func (m *RuntimeMonitor) refreshRuntimeStatus(ctx context.Context, timeout time.
 	case now.Kind != "":
 		m.log.Info("container runtime detected", "engine", now.Kind, "version", now.Version, "socket", now.Socket, "files", now.FileRunner)
 	case n.GetEngine().GetKind() != "" || !errors.Is(err, container.ErrNoRuntime):
-		m.log.Warn("container runtime is unavailable; this node does not accept tasks with an image", "error", err)
+		m.log.Warn("container runtime is unavailable; this node does not accept tasks that need it", "error", err)
 	}
 	m.node.Update(func(n *pb.Node) { n.Engine = now })
 }

@@ -38,7 +38,7 @@ func (s Site) attemptDirName(a *pb.Assignment) string {
 // directory a symlink into it.
 func (s Site) joinAttemptDir(a *pb.Assignment, spec *exec.Spec) error {
 	uid, gid, err := s.OwnerIDs(a)
-	if err != nil {
+	if err != nil && spec.Imported == nil { // an image can define the user
 		return nil // the shim reports the error with more context
 	}
 	taskDir, dir := s.TaskDir(a.GetTask().GetId()), filepath.Join(s.Attempts.Dir, s.attemptDirName(a))

@@ -27,6 +27,8 @@ type Site struct {
 	Executable       string // path of the llmos binary, for subcommands that run inside a task
 	TaskUser         string // default user for tasks; empty means the agent's user
 
+	RegistryQueues []string // see agent.Config
+
 	// Directories with the files of the agent and of all tasks, in the format of taskfs.NewAccess.
 	PrivatePaths []string
 

@@ -32,12 +32,15 @@ func (s Site) checkCanIsolate(a *pb.Assignment, spec *exec.Spec) error {
 	return nil
 }
 
-// isolateQueue configures a task of an isolated queue. The task must have joined its attempt
-// directory.
-func (s Site) isolateQueue(a *pb.Assignment, spec *exec.Spec) error {
+// isolateQueue configures a task of an isolated queue.
+func (s Site) isolateQueue(a *pb.Assignment, spec *exec.Spec) {
 	sum := sha256.Sum256([]byte(a.GetIsolatedQueue()))
 	spec.Isolation.Tag = cgroup.QueueTag(binary.BigEndian.Uint64(sum[:]) | 1)
 	spec.VisiblePaths = append(spec.VisiblePaths, s.Executable, s.ShortLinkDir) // either may be in /tmp
+}
+
+// createSharedMemDir gives the task's attempt its own /dev/shm. The task must have joined its attempt directory.
+func (s Site) createSharedMemDir(spec *exec.Spec) error {
 	if spec.AttemptDir == "" {
 		return nil // the task's user does not exist, which the shim reports
 	}

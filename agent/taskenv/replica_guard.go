@@ -18,14 +18,7 @@ import (
 // canFilterPorts reports whether the shim is certain to block direct connections.
 // A Docker or Podman container may turn out to have no v2 cgroup.
 func (s Site) canFilterPorts(a *pb.Assignment) bool {
-	if s.Node == nil || !s.Node().GetIsolatesQueues() {
-		return false
-	}
-	if !RunsInContainer(a) {
-		return true
-	}
-	apptainer, _ := s.apptainerForImage(a.GetRole().GetImage()) // configureContainer reports the error
-	return apptainer != ""
+	return s.Node != nil && s.Node().GetIsolatesQueues() && !s.usesDockerOrPodman(a)
 }
 
 // listenHost returns the value of LLMOS_HOST.

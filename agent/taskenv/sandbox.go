@@ -16,6 +16,32 @@ func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec
 	if err := s.checkCanIsolate(a, spec); err != nil || spec.UsesContainerRuntime() {
 		return err
 	}
+	if spec.Imported == nil {
+		if err := s.hideOtherTasks(a, spec); err != nil {
+			return err
+		}
+	}
+	// Parked processes and spares meet the tasks of later attempts.
+	spec.HasLocalPeers = s.Attempts != nil && (localWorld > 1 || s.CanParkProcesses(a))
+	isolated := a.GetIsolatedQueue() != ""
+	if !spec.HasLocalPeers && !isolated {
+		return nil
+	}
+	if err := s.joinAttemptDir(a, spec); err != nil {
+		return fmt.Errorf("create the attempt's temporary directory: %w", err)
+	}
+	if isolated {
+		s.isolateQueue(a, spec)
+	} else if spec.Imported == nil {
+		return nil
+	}
+	if err := s.createSharedMemDir(spec); err != nil {
+		return fmt.Errorf("create the attempt's private /dev/shm: %w", err)
+	}
+	return nil
+}
+
+func (s Site) hideOtherTasks(a *pb.Assignment, spec *exec.Spec) error {
 	spec.OtherHiddenDirs = slices.Clip(s.TmpfsDirs)
 	if s.Caches != nil && !isBelow(s.HiddenDir, s.Caches.Dir) {
 		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.Caches.Dir)
@@ -35,21 +61,6 @@ func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec
 		for _, name := range dirs.published {
 			spec.VisiblePaths = append(spec.VisiblePaths, filepath.Join(s.jobsDir(), name))
 		}
-	}
-	// Parked processes and spares meet the tasks of later attempts.
-	spec.HasLocalPeers = s.Attempts != nil && (localWorld > 1 || s.CanParkProcesses(a))
-	isolated := a.GetIsolatedQueue() != ""
-	if !spec.HasLocalPeers && !isolated {
-		return nil
-	}
-	if err := s.joinAttemptDir(a, spec); err != nil {
-		return fmt.Errorf("create the attempt's temporary directory: %w", err)
-	}
-	if !isolated {
-		return nil
-	}
-	if err := s.isolateQueue(a, spec); err != nil {
-		return fmt.Errorf("create the attempt's private /dev/shm: %w", err)
 	}
 	return nil
 }

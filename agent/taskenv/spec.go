@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"llmos/agent/exec"
+	"llmos/agent/exec/container"
 	"llmos/agent/exec/processsetup"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -187,10 +188,12 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	}
 	spec.Mounts = s.withNodeMounts(spec.Mounts)
 	spec.Image, spec.RuntimeSocket, spec.UseEntrypoint = role.GetImage(), s.RuntimeSocket, len(role.GetArgs()) > 0
-	if spec.ApptainerPath, err = s.apptainerForImage(spec.Image); err != nil {
+	if a.GetImageContent() != nil {
+		spec.Imported = &exec.ImportedImage{} // a later stage of the start fills it
+	} else if spec.ApptainerPath, err = s.apptainerForImage(spec.Image); err != nil {
 		return err
 	}
-	if spec.ApptainerPath == "" { // Apptainer runs in the task sandbox, which hides the directories
+	if spec.SeesOnlyMounts() { // Apptainer runs in the task sandbox, which hides the directories
 		if spec.Mounts, err = s.hideOtherJobDirs(a, spec.Mounts); err != nil {
 			return fmt.Errorf("hide the directories of other jobs: %w", err)
 		}
@@ -202,7 +205,7 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	if s.SharedDir != "" && spec.User != "" {
 		spec.RealSharedDir = s.realSharedDir()
 	}
-	if spec.ApptainerPath == "" && len(spec.AllowedHosts) > 0 {
+	if spec.UsesContainerRuntime() && len(spec.AllowedHosts) > 0 {
 		return fmt.Errorf("queue %s restricts the network access of its tasks, which llmos cannot enforce in Docker or Podman containers", a.GetQueue())
 	}
 	if spec.ApptainerPath != "" {
@@ -235,6 +238,33 @@ func DeviceIDs(a *pb.Assignment) []string {
 
 // RunsInContainer reports whether the task runs in a container.
 func RunsInContainer(a *pb.Assignment) bool { return a.GetRole().GetImage() != "" }
+
+// usesDockerOrPodman reports whether a daemon runs the task, outside the task sandbox.
+func (s Site) usesDockerOrPodman(a *pb.Assignment) bool {
+	apptainer, _ := s.apptainerForImage(a.GetRole().GetImage()) // Prepare reports the error
+	return RunsInContainer(a) && a.GetImageContent() == nil && apptainer == ""
+}
+
+// SharesRegistryLogins reports whether the members of a queue may use the node's registry logins and images.
+func (s Site) SharesRegistryLogins(queue string) bool {
+	return slices.ContainsFunc(s.RegistryQueues, func(above string) bool {
+		return above == "/" || strings.HasPrefix(queue+"/", above+"/")
+	})
+}
+
+// HasCDIForAllGPUs reports whether the sandbox can give each NVIDIA GPU of the node to an image.
+func (s Site) HasCDIForAllGPUs() bool {
+	var ids, files []string
+	for _, d := range s.Node().GetDevices() {
+		own := s.deviceFiles([]string{d.Id})
+		if slices.ContainsFunc(own, container.IsNVIDIADeviceFile) && d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE {
+			ids = append(ids, d.Id)
+			files = append(files, own[0])
+		}
+	}
+	_, missing := container.FindCDIEdits(container.CDIDirs, files, ids)
+	return missing == ""
+}
 
 // apptainerForImage returns the path of the Apptainer binary that runs image, or "" if Docker or
 // Podman runs it.

@@ -56,14 +56,14 @@ func (s Site) HasStableCheckpointPath(a *pb.Assignment) bool {
 }
 
 // configureStableWorkdir requests the stable working directory in spec, if the task gets one. For
-// Docker and Podman, the shim sets PWD, because only the shim has the image's working directory.
+// an image with its own working directory, PWD is set once the image is known.
 func (s Site) configureStableWorkdir(a *pb.Assignment, spec *exec.Spec) {
 	stable := s.StableWorkdir(a)
 	if stable == "" {
 		return
 	}
 	spec.HasStableWorkdir = true
-	if !spec.UsesContainerRuntime() && processsetup.Getenv(spec.Env, "PWD") == "" {
+	if !spec.SeesOnlyMounts() && processsetup.Getenv(spec.Env, "PWD") == "" {
 		spec.Env = append(spec.Env, "PWD="+stable)
 	}
 	// A file can be renamed from TMPDIR into the working directory only within one mount.

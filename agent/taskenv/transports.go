@@ -58,11 +58,8 @@ func spansHosts(a *pb.Assignment, localWorld int) bool {
 
 // ucxTransports returns the default for UCX_TLS, or "" if the task needs no default.
 func (s Site) ucxTransports(a *pb.Assignment) string {
-	if RunsInContainer(a) {
-		apptainer, _ := s.apptainerForImage(a.GetRole().GetImage()) // Prepare reports the error
-		if apptainer == "" {
-			return "" // UCX detects the namespaces of a Docker or Podman container
-		}
+	if s.usesDockerOrPodman(a) {
+		return "" // UCX detects the namespaces of the container
 	}
 	if a.GetService() != nil || a.GetServices() != nil {
 		return ucxWithoutSharedMemory

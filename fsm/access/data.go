@@ -25,11 +25,14 @@ func CanReadArtifact(user *User, a *pb.Artifact) bool {
 
 // isPrivateFrom reports whether an artifact holds the written files of a task that user may not
 // enter. Such files can contain the task's secrets. The artifact of a volume is private from all users,
-// because the volume decides about access. Only the tasks of a job read its rounds.
+// because the volume decides about access. Only the tasks of a job read its rounds. A member gets an image only through
+// a job, whose login the registry checks.
 func isPrivateFrom(user *User, a *pb.Artifact) bool {
 	switch stored.Purpose(a.GetPurpose(), a.GetName(), nil).Kind {
 	case stored.Volume, stored.Rounds:
 		return true
+	case stored.Image:
+		return !user.CanManageNodes()
 	case stored.WrittenFiles, stored.TaskCode:
 		return !actsAsOwner(user, a) && !Allow(user, ExecInTasks, a.Queue, "")
 	}

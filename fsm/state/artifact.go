@@ -253,10 +253,10 @@ func (t *Txn) DeleteArtifactVersion(v *pb.ArtifactVersion) {
 
 // indexInputs updates inputJobs, the index from artifact versions to the unfinished jobs that use
 // them. A service also references the inputs of its previous revision, so that a rollback remains
-// possible. The inputs of a job's evaluation and the weights of a service count as inputs.
+// possible. The inputs of a job's evaluation, the weights of a service and images count as inputs.
 func (t *Txn) indexInputs(old, j *pb.Job) {
 	is, was := !IsJobFinished(j.State), old != nil && !IsJobFinished(old.State)
-	if is && was && old.Spec == j.Spec && old.Serving.GetPrevious() == j.Serving.GetPrevious() && weightVersionsOf(old) == weightVersionsOf(j) {
+	if is && was && hasSameInputs(old, j) {
 		return
 	}
 	if was {
@@ -265,6 +265,12 @@ func (t *Txn) indexInputs(old, j *pb.Job) {
 	if is {
 		t.forEachInputKey(j, func(key []byte) { t.inputJobs.Put(key, j.Id) })
 	}
+}
+
+func hasSameInputs(a, b *pb.Job) bool {
+	hasSameSpecs := a.Spec == b.Spec && a.Serving.GetPrevious() == b.Serving.GetPrevious()
+	hasSameImages := slices.Equal(a.Images, b.Images) && slices.Equal(a.Serving.GetPreviousImages(), b.Serving.GetPreviousImages())
+	return hasSameSpecs && hasSameImages && weightVersionsOf(a) == weightVersionsOf(b)
 }
 
 // forEachInputKey calls do with each inputJobs key of a job.
@@ -285,6 +291,9 @@ func (t *Txn) forEachInputKey(j *pb.Job, do func(key []byte)) {
 	}
 	for _, v := range weightVersionsOf(j) {
 		use(v.GetContent())
+	}
+	for ref := range ImageContents(j) {
+		use(ref)
 	}
 }
 

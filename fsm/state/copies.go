@@ -97,9 +97,9 @@ func versionContent(r contentReader, v *pb.ArtifactVersion) storedContent {
 }
 
 // appendNeededVersion omits a version that only the history of a volume keeps, if it never got a second copy.
-// Such a version may fit on no other node.
+// Such a version may fit on no other node. It also omits an image, which another node can import again.
 func appendNeededVersion(all []storedContent, r contentReader, v *pb.ArtifactVersion) []storedContent {
-	if s := v.Volume; s.GetExpiresMs() > 0 && !s.HadCopies && s.CrashedMs == 0 {
+	if s := v.Volume; s.GetExpiresMs() > 0 && !s.HadCopies && s.CrashedMs == 0 || v.Image != nil {
 		return all
 	}
 	return append(all, versionContent(r, v))

@@ -101,6 +101,7 @@ func CopyArtifactVersion(m *pb.ArtifactVersion) *pb.ArtifactVersion {
 		SitePart:       m.SitePart,
 		Volume:         m.Volume,
 		FilesSha256:    m.FilesSha256,
+		Image:          m.Image,
 	}
 }
 
@@ -357,6 +358,7 @@ func CopyJob(m *pb.Job) *pb.Job {
 		HookHold:          m.HookHold,
 		HookDrains:        m.HookDrains,
 		HookEvidence:      m.HookEvidence,
+		Images:            m.Images,
 	}
 }
 
@@ -639,6 +641,7 @@ func CopyServiceStatus(m *pb.ServiceStatus) *pb.ServiceStatus {
 		Weights:            m.Weights,
 		Crashes:            m.Crashes,
 		AllowFewerReplicas: m.AllowFewerReplicas,
+		PreviousImages:     m.PreviousImages,
 	}
 }
 

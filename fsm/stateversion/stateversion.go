@@ -193,4 +193,5 @@ const (
 	Purposes        = 11 // Artifact.purpose
 	FilesSums       = 11 // ArtifactVersion.files_sha256, by which versions that differ only in times count as identical
 	ArrayRecords    = 11 // pins, copies, tags and expiry apply to the whole output of an array
+	PinnedImages    = 11 // Job.images
 )

@@ -26,6 +26,7 @@ func Needs(a *pb.Assignment) []Ref {
 	for _, in := range a.GetInputs() {
 		add(in.Content, kindOfInput(in))
 	}
+	add(a.GetImageContent().GetContent(), Image)
 	for _, output := range a.GetArrayOutputs() {
 		for _, part := range output.Parts {
 			add(arrayoutput.Holding(output, part), Data)

@@ -21,6 +21,7 @@ const (
 	Volume       = pb.ArtifactKind_ARTIFACT_KIND_VOLUME
 	Weights      = pb.ArtifactKind_ARTIFACT_KIND_WEIGHTS
 	Rounds       = pb.ArtifactKind_ARTIFACT_KIND_ROUNDS
+	Image        = pb.ArtifactKind_ARTIFACT_KIND_IMAGE
 )
 
 // IsInternal reports whether llmos makes the artifacts of a kind, and users do not.

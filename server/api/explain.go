@@ -92,6 +92,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	if failure := job.Store.GetError(); failure != "" && state.JobStore(st, job.Spec) != "" {
 		x.Reason += "; " + failure + "; llmos keeps the copies on the nodes and retries"
 	}
+	x.Images = state.FindImageRecord(st.Job, job).Images()
 	if last := lastEndedAttempt(st, job); last != nil && last.Cause != "" {
 		x.Details = append(x.Details, fmt.Sprintf("attempt %d ended: %s", compat.AttemptNumber(job, last.Epoch), last.Cause))
 	}

@@ -120,6 +120,7 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.AgentService/StatContent":               {},
 	"/llmos.v1.AgentService/ListQuarantine":            {},
 	"/llmos.v1.AgentService/FetchContent":              {},
+	"/llmos.v1.AgentService/ImportImage":               {},
 	"/llmos.v1.AgentService/UploadPart":                {},
 	"/llmos.v1.AgentService/CommitUpload":              {},
 	"/llmos.v1.AgentService/FindStored":                {},

@@ -50,7 +50,7 @@ func TestMultiTeamLimitsPriorityOnEveryPath(t *testing.T) {
 		t.Fatalf("SetSchedulerConfig() = %v, %v; want warnings about the node and the earlier job", resp, err)
 	}
 	var enforcer schedulerinput.PolicyEnforcer
-	if got := enforcer.ConstrainJob(c.f.State(), schedulerinput.JobFromSpec(earlier.Spec), earlier.Spec, nil).Priority; got != 50 {
+	if got := enforcer.ConstrainJob(c.f.State(), schedulerinput.JobFromSpec(earlier.Spec), earlier.Spec, nil, nil).Priority; got != 50 {
 		t.Errorf("ConstrainJob(earlier) has priority %d, want 50", got)
 	}
 

@@ -14,6 +14,7 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/registryauth"
 	"llmos/server/auth"
 	"llmos/server/keyring"
 )
@@ -85,7 +86,16 @@ func (s *secretService) SetSecret(ctx context.Context, req *pb.SetSecretRequest)
 		if state.IsPersonalScope(queue) {
 			set.Limit = caller.UserRecord().Limit()
 		}
-		if set.Sealed, err = s.server.KeyManager().EncryptSecret(req.Value, secretAssociatedData(set)); err != nil {
+		value := req.Value
+		if req.Name == registryauth.SecretName {
+			if value, err = s.prepareRegistryLogins(req, old); err != nil {
+				return nil, err
+			}
+		}
+		if len(value) > limits.SecretBytes {
+			return nil, SecretTooLongError(int64(len(value)))
+		}
+		if set.Sealed, err = s.server.KeyManager().EncryptSecret(value, secretAssociatedData(set)); err != nil {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot encrypt the secret: %w", err)
 		}
 		index, err := s.proposeSecretChange(ctx, &pb.ChangeSecrets{Set: set})
@@ -253,6 +263,12 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 			return nil, err
 		}
 	}
+	if logins := access.FindRegistryLogins(st, job, task.Role); logins != nil {
+		var err error
+		if resp.RegistryLogins, err = unsealSecret(s.server.KeyManager(), logins); err != nil {
+			return nil, err
+		}
+	}
 	for _, role := range job.GetSpec().GetRoles() {
 		if role.Name != task.Role {
 			continue
@@ -277,7 +293,16 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 	return resp, nil
 }
 
+// decryptSecret returns a value for a user's program, or for a server that a user has chosen.
 func decryptSecret(keys *keyring.Manager, k *pb.Secret) ([]byte, error) {
+	if k.Name == registryauth.SecretName {
+		return nil, permissionDenied("secret %s is only for pulling images", access.SecretPath(k.Queue, k.Name)).
+			Hint("store the value under another name too")
+	}
+	return unsealSecret(keys, k)
+}
+
+func unsealSecret(keys *keyring.Manager, k *pb.Secret) ([]byte, error) {
 	value, err := keys.DecryptSecret(k.Sealed, secretAssociatedData(k))
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot decrypt secret %s: %w", access.SecretPath(k.Queue, k.Name), err).

@@ -216,3 +216,26 @@ func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
 		t.Errorf("decryptTaskSecrets() for a stopping task returned %v, want a permission error", err)
 	}
 }
+
+func TestRegistryLoginsAreValidated(t *testing.T) {
+	c := newFakeSecretsBackend(t)
+	s := &secretService{server: c}
+	const valid = `{"auths": {"r.example": {"auth": "YTpi"}}}`
+	for _, test := range []struct{ queue, value, want string }{
+		{"vision", valid, ""},
+		{"vision", "\xef\xbb\xbf" + valid + "\r\n", ""},
+		{"vision", "hunter2", "the value of secret registry-auth is not a valid config.json of Docker"},
+		{"vision", `{"auths": {"r.example": {}}, "credsStore": "desktop"}`, "llmos does not run credential helpers"},
+		{PersonalQueue, valid, "registry logins belong to a queue"},
+	} {
+		req := &pb.SetSecretRequest{Queue: test.queue, Name: "registry-auth", Value: []byte(test.value)}
+		_, err := s.SetSecret(c.contextAs("u-ann"), req)
+		if (err == nil) != (test.want == "") || !strings.Contains(fmt.Sprint(err), test.want) {
+			t.Errorf("SetSecret(%q) = %v, want an error with %q", test.value, err, test.want)
+		}
+	}
+	_, err := decryptSecret(c.KeyManager(), c.LocalState().Secret("vision", "registry-auth"))
+	if !strings.Contains(fmt.Sprint(err), "only for pulling images") {
+		t.Errorf("decryptSecret() of the logins = %v, want a refusal", err)
+	}
+}

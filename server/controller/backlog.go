@@ -33,6 +33,7 @@ type bucketKey struct {
 	specHash      [sha256.Size]byte
 	user, parent  string
 	limit         string // text form of the limit on the job's rights
+	images        string // the job's own record of its images, encoded
 	nice          int32
 	held, blocked bool
 }
@@ -57,6 +58,10 @@ func (b *backlog[T]) bucketKeyFor(j *pb.Job) bucketKey {
 		b.specHashes[j.Spec] = specHash
 	}
 	key := bucketKey{specHash: specHash, user: j.User, parent: j.Parent, nice: slurm.Nice(j.Spec), held: j.Held, blocked: len(j.BlockedBy) > 0}
+	for _, pinned := range j.Images {
+		encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(pinned) // the state machine has encoded the record
+		key.images += string(encoded)
+	}
 	if j.Limit != nil {
 		key.limit = j.Limit.Account + ":" + strings.Join(j.Limit.Queues, ",")
 	}

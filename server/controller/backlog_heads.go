@@ -21,7 +21,9 @@ type bucketCutoffs[T any] map[*jobBucket[T]]*pb.Job
 // appendBucketHeads appends the first jobs of each bucket to jobs, skipping jobs in backoff, and
 // also returns the truncated buckets. template returns the scheduler job that represents a bucket,
 // or false if the bucket's jobs may not start.
-func (b *backlog[T]) appendBucketHeads(jobs []scheduler.Job, nowMS int64, template func(T) (scheduler.Job, bool), inBackoff func(*pb.Job) bool) ([]scheduler.Job, bucketCutoffs[T]) {
+func (b *backlog[T]) appendBucketHeads(
+	jobs []scheduler.Job, nowMS int64, template func(*jobBucket[T]) (scheduler.Job, bool), inBackoff func(*pb.Job) bool,
+) ([]scheduler.Job, bucketCutoffs[T]) {
 	depth, cutoffs := maxJobsPerPass, bucketCutoffs[T]{}
 	if b.jobCount > maxJobsPerPass {
 		depth = max(minJobsPerBucket, maxJobsPerPass/len(b.byKey))
@@ -31,7 +33,7 @@ func (b *backlog[T]) appendBucketHeads(jobs []scheduler.Job, nowMS int64, templa
 		if len(l.chunks) == 0 {
 			continue
 		}
-		job, allowed := template(l.value)
+		job, allowed := template(l)
 		if !allowed {
 			continue
 		}

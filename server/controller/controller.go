@@ -145,6 +145,7 @@ type Controller struct {
 	services     serviceLoop
 	gpuMeters    gpuMeterLoop
 	idleGPUs     idleGPULoop
+	images       imageImportLoop
 
 	draining          drainTracker // replica tasks finishing their requests before a stop
 	transfers         transferState
@@ -224,6 +225,8 @@ func (c *Controller) Step(ev Event, now time.Duration) {
 		c.handleNetworkProbeResult(ev)
 	case FormatLookupDone:
 		c.planning.passNeeded = true
+	case ImageImportProgressed:
+		c.images.handleProgress(c, ev)
 	case ProposalDone:
 		c.handleProposalDone(ev)
 	}

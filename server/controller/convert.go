@@ -16,7 +16,8 @@ func toSchedulerNode(st *state.State, n *pb.Node, a *pb.NodeAccount) scheduler.N
 	v := scheduler.Node{ID: n.Id, Name: n.Name, Status: toSchedulerNodeStatus(n.State), Labels: schedulerinput.NodeLabels(n), Drained: n.Drain != nil || n.Unfit != "", Unfit: n.Unfit != "",
 		CPU: a.GetCpuCapacity(), CPUFree: a.GetCpuCapacity() - a.GetCpuAllocated(),
 		Memory: a.GetMemoryCapacity(), MemFree: a.GetMemoryCapacity() - a.GetMemoryAllocated(),
-		MemReserved: n.MemoryKeptBytes, Disk: a.GetDiskCapacity(), DiskFree: a.GetDiskCapacity() - a.GetDiskAllocated() - n.DiskTakenBytes, DiskTaken: n.DiskTakenBytes, NoContainerRuntime: schedulerinput.LacksContainerRuntime(n),
+		MemReserved: n.MemoryKeptBytes, Disk: a.GetDiskCapacity(), DiskFree: a.GetDiskCapacity() - a.GetDiskAllocated() - n.DiskTakenBytes,
+		DiskTaken: n.DiskTakenBytes, NoContainerRuntime: state.RunsNoImages(n),
 		PortMin: a.GetPortMin(), PortMax: a.GetPortMax(), Ports: portsInUse(n, a), Rented: n.PoolHost != ""}
 	v.OnlyDiskFull = n.OnlyDiskFull && n.Drain == nil
 	if n.Drain.GetForHook() {

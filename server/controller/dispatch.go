@@ -74,10 +74,8 @@ type agentTask struct {
 	gangReady    bool           // all tasks of the gang are ready
 	held         bool           // the last assignment held the task at the start barrier
 
-	image *pb.FoundImage // image that the agent resolved; nil if none was reported
-	// Image to switch to so that the gang matches; nil if no switch is needed.
-	requiredImage *pb.FoundImage
-	sentImage     *pb.FoundImage // value of requiredImage last sent
+	image         *pb.FoundImage // image that the agent resolved; nil if none was reported
+	hasOtherImage bool           // the agent must get the pinned image, which differs from image
 
 	sentServices  *pb.ServiceAccess // nil unless the job owns services
 	sentWarningMS int64             // value of Assignment.warning_at_ms last sent
@@ -317,7 +315,8 @@ func (c *Controller) syncDirtySessions() {
 func (c *Controller) sendChangedAssignments(s *session) int {
 	d := &pb.Desired{Index: c.st.Index()}
 	for t := range c.st.NodeTasks(s.node) {
-		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady || k.sentImage != k.requiredImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
+		if k := s.tasks[t.Id]; k == nil || k.sentDesired != c.desiredTaskState(t) || k.held && k.gangReady ||
+			k.hasOtherImage || !slices.Equal(k.logReplicas, t.LogKeepers) ||
 			k.sentServices != nil && !proto.Equal(k.sentServices, c.serviceAccess(t, c.st.Job(t.JobId))) ||
 			k.sentWeights != (weightSerials{}) && k.sentWeights != c.taskWeightSerials(t) || k.sentWarningMS != c.dueWarningMS(t) ||
 			c.hasNewMergePhase(k, t) || c.checkPeerHosts(k, t) {
@@ -359,10 +358,9 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		t.Desired = k.sentDesired
 	}
 	a := &pb.Assignment{Task: t, Allocation: c.st.Allocation(t.Id), Attempt: c.st.Attempt(t.JobId, t.Epoch)}
-	k.held = k.waitsForGang(t, a.Attempt, c.st.Job(t.JobId))
-	if a.Hold, k.sentImage = k.held, k.requiredImage; a.Hold {
-		a.Image = k.requiredImage
-	}
+	k.held = c.waitsForGang(k, t, a.Attempt)
+	k.hasOtherImage = false
+	a.Hold = k.held
 	if j := c.st.Job(t.JobId); j != nil {
 		a.JobName = state.JobName(j.GetSpec())
 		a.Queue, a.Service = j.GetSpec().GetQueue(), j.GetSpec().GetService()
@@ -384,7 +382,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
 		a.Network = rules.Network
-		a.IsolatedQueue = schedulerinput.IsolatedQueue(rules, state.JobQueue(j.GetSpec()), a.Role, c.st.Node(t.NodeId))
+		c.assignImage(a, j)
+		a.IsolatedQueue = schedulerinput.IsolatedQueue(rules, state.JobQueue(j.GetSpec()), a, c.st.Node(t.NodeId))
 		a.PeerHosts = c.peerHosts(j)
 		k.sentPeerHosts = a.PeerHosts.GetHosts()
 		a.Checkpoint = effectiveCheckpointSpec(j.GetSpec())

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 	"llmos/server/scheduler/elastic"
@@ -55,7 +56,7 @@ func (c *Controller) constrainGrowth(s *scheduler.Snapshot) {
 			continue
 		}
 		record := c.st.Job(run.JobID)
-		job := c.guard.ConstrainJob(c.st, *run.Job, record.Spec, access.JobLimit(record))
+		job := c.guard.ConstrainJob(c.st, *run.Job, record.Spec, access.JobLimit(record), state.FindImageRecord(c.st.Job, record).Images())
 		c.hookExclusions.constrain(c.st, record, &job, s.NowMS)
 		c.excludeOldAgents(record, &job)
 		run.Job = &schedulerinput.WithReachabilityConstraints([]scheduler.Job{job}, s.Nodes)[0]

@@ -59,7 +59,7 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 		return &pb.Explanation{Reason: fmt.Sprintf("%d consecutive attempts made no progress; cause of the last failure: %s", j.Fruitless, c.st.Attempt(j.Id, j.Epoch).GetCause()),
 			Remedy: "the next attempt starts in " + (time.Duration(wait) * time.Millisecond).Round(time.Second).String(), ExpectedStartMs: j.RetryMs}
 	}
-	if x := cmp.Or(c.explainWaitForFiles(j), c.explainWaitForVolume(j)); x != nil {
+	if x := cmp.Or(c.explainImageImport(j), c.explainWaitForFiles(j), c.explainWaitForVolume(j)); x != nil {
 		return x
 	}
 	if x := c.explainUnreachableResume(j); x != nil {

@@ -34,6 +34,7 @@ func (c *Controller) initLoops() {
 	c.adapterNames = newAdapterNameLoop()
 	c.services = newServiceLoop(c.now)
 	c.idleGPUs.clearFrom = c.now + gpuReadingLifetime
+	c.images.byKey = map[importKey]*imageImport{}
 	c.logHandover.isNeeded = true
 	c.loops = []loop{
 		dispatchLoop{},
@@ -43,6 +44,7 @@ func (c *Controller) initLoops() {
 		&c.logHandover,
 		newSiteRoundLoop(),
 		&c.planning,
+		&c.images,
 		&c.reports,
 		&c.liveness,
 		&c.timers,

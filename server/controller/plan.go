@@ -305,6 +305,7 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 	nowMS := c.wallClockMS()
 	jobs = make([]scheduler.Job, 0, len(c.view.pending))
 	var withVolumes []*jobEntry
+	c.images.forgetWaitingJobs()
 	for _, e := range c.view.pending {
 		if len(e.job.BlockedBy) > 0 || state.IsJobHeld(c.st, e.job) {
 			continue
@@ -313,7 +314,8 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			resumes = earlierNonZero(resumes, c.now+time.Duration(e.job.RetryMs-nowMS)*time.Millisecond)
 			continue
 		}
-		if c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil {
+		lacksImage := c.waitForImages(e.job, slices.Values([]*pb.Job{e.job}))
+		if lacksImage || c.explainUnreachableResume(e.job) != nil || c.explainWaitForFiles(e.job) != nil {
 			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
 			continue
 		}
@@ -346,8 +348,13 @@ func (c *Controller) schedulableJobs() (jobs []scheduler.Job, cutoffs bucketCuto
 			jobs = append(jobs, job)
 		}
 	}
-	jobs, cutoffs = c.view.backlog.appendBucketHeads(jobs, nowMS, func(e *jobEntry) (scheduler.Job, bool) {
+	jobs, cutoffs = c.view.backlog.appendBucketHeads(jobs, nowMS, func(b *jobBucket[*jobEntry]) (scheduler.Job, bool) {
+		e := b.value
 		if len(e.job.BlockedBy) > 0 || state.IsJobHeld(c.st, e.job) {
+			return scheduler.Job{}, false
+		}
+		if c.waitForImages(e.job, b.all) {
+			resumes = earlierNonZero(resumes, c.now+c.cfg.PlanInterval)
 			return scheduler.Job{}, false
 		}
 		return c.buildPendingJob(e, nowMS), true
@@ -366,7 +373,7 @@ func (c *Controller) isInBackoff(j *pb.Job) bool {
 }
 
 func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
-	job := c.guard.ConstrainJob(c.st, e.value, e.job.Spec, access.JobLimit(e.job))
+	job := c.guard.ConstrainJob(c.st, e.value, e.job.Spec, access.JobLimit(e.job), state.FindImageRecord(c.st.Job, e.job).Images())
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	c.hookExclusions.constrain(c.st, e.job, &job, nowMS)
 	c.placeNearVolumes(e.job.Spec, e.job.User, &job)
@@ -381,6 +388,9 @@ func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 // needed if an identical job ahead of the new job is blocked.
 func (c *Controller) arrivalNeedsPass(a jobArrival) bool {
 	if len(a.job.Spec.GetServices()) > 0 || state.RunOwnerID(a.job) != "" || len(state.VolumeMounts(a.job.Spec)) > 0 {
+		return true
+	}
+	if a.job.State == pb.JobState_JOB_STATE_PENDING && len(c.missingImages(a.job)) > 0 {
 		return true
 	}
 	if a.job.State != pb.JobState_JOB_STATE_PENDING || c.view.backlog.representativeJob(c.planning.cutoffs, a.job) != nil {

@@ -78,7 +78,7 @@ func (c *Controller) dryRunJob(spec *pb.JobSpec, user string) scheduler.Job {
 	job := schedulerinput.WithMinimumReplicas(convert(spec), spec, convert)
 	job.ID, job.User, job.Submit, job.Attempt = dryRunJobID, user, ^uint64(0), 1
 	job.Q50, job.Q90 = c.estimateRuntime(spec, user, 0)
-	job = c.guard.ConstrainJob(c.st, job, spec, nil)
+	job = c.guard.ConstrainJob(c.st, job, spec, nil, nil)
 	c.placeNearVolumes(spec, user, &job)
 	return job
 }

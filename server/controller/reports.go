@@ -22,7 +22,7 @@ type reportQueue struct {
 }
 
 // queuedReport is one agent message to commit, or the controller's own report of a node's missing
-// tasks or rejected save.
+// tasks, rejected save or resolved image.
 type queuedReport struct {
 	node        string
 	session     uint64
@@ -44,6 +44,7 @@ const (
 	reportTaskUpdates
 	reportMissing
 	reportRejectedSave
+	reportImage
 )
 
 // Limits on a report proposal and on queued reports. Reports beyond the queue limits are not
@@ -214,6 +215,9 @@ func (l *reportQueue) proposalDone(c *Controller, ev ProposalDone, applied bool)
 				rejectedJobs[r.Checkpoint.JobId] = true // a job keeps only its latest rejection
 				l.add(rejectedSaveReport(e.node, r.Checkpoint, fault))
 			}
+		}
+		if e.kind == reportImage {
+			c.gangsToCheck[c.st.Task(e.reports[0].TaskId).GetJobId()] = true
 		}
 		c.wakeOutputMergers(e.reports, l.appliedIndex)
 		s := c.sessions[e.node]

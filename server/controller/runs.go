@@ -56,6 +56,9 @@ func (c *Controller) buildPendingRun(e *jobEntry, nowMS int64) (scheduler.Job, b
 	}
 	replicas, short := c.pendingReplicas(e.job)
 	for _, r := range replicas {
+		if len(c.missingImages(r)) > 0 {
+			return job, false
+		}
 		job = schedulerinput.WithReplica(job, c.buildPendingJob(c.view.jobs[r.Id], nowMS))
 	}
 	c.planning.runGangs[e.job.Id] = replicas

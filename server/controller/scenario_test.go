@@ -76,7 +76,7 @@ func runScenarioFile(t *testing.T, file string) {
 //	                open an agent session
 //	report NODE/SESSION SEQ TASK=STATE ...
 //	                report task states: FAILED exits with code 1, READY is prepared but not
-//	                started (READY:IMAGE/LOOKUPS in a container), ANSWERS runs and passes probes
+//	                started (READY:IMAGE in a container), ANSWERS runs and passes probes
 //	save|lost NODE/SESSION SEQ TASK@STEP ...
 //	                report checkpoints as saved or as missing
 //	close NODE/SESSION   close an agent session

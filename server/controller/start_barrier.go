@@ -13,8 +13,8 @@ import (
 
 // The start barrier makes the tasks of a gang start together. Each task is first assigned with Hold
 // set. The agent prepares the task and reports it as ready. When all tasks are ready, the
-// controller releases the hold. A job with services also waits until they are ready. The task of any
-// other single-task job is never held.
+// controller releases the hold. A job with services also waits until they are ready. So does a task with a
+// registry image, until the image is pinned. The task of any other single-task job is never held.
 //
 // The barrier is not stored in the Raft log, because readiness is monotonic: a ready task stays
 // ready, starts or ends its attempt. A new leader rebuilds the barrier from the agents' hello
@@ -60,7 +60,10 @@ func (c *Controller) releaseReadyGangs() {
 	for id := range c.gangsToCheck {
 		j := c.st.Job(id)
 		delete(c.gangsToCheck, id)
-		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unreadyTasks(j, 1)) > 0 || !c.reconcileGangImages(j) {
+		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unreadyTasks(j, 1)) > 0 {
+			continue
+		}
+		if !c.checkGangImages(j) {
 			continue
 		}
 		if c.repeatsAttempt(j) {
@@ -77,42 +80,6 @@ func (c *Controller) releaseReadyGangs() {
 			}
 		}
 	}
-}
-
-// reconcileGangImages reports whether all tasks of a ready gang resolved the same image. A task
-// with a different image is instructed to switch, and must report readiness again. The check is
-// skipped once any task of the gang has started.
-func (c *Controller) reconcileGangImages(j *pb.Job) bool {
-	var ranks []rankImage
-	var held []*agentTask
-	for t := range c.st.JobTasks(j.Id, j.Epoch) {
-		if t.State != pb.TaskState_TASK_STATE_ASSIGNED {
-			return true
-		}
-		k := c.sessions[t.NodeId].tasks[t.Id]
-		held, ranks = append(held, k), append(ranks, rankImage{Name: roleImage(j, t.Role), Found: k.image})
-	}
-	others, same := pickReplacementImages(ranks)
-	for i, other := range others {
-		if other != nil {
-			held[i].ready, held[i].requiredImage = false, other
-		}
-	}
-	for t := range c.st.JobTasks(j.Id, j.Epoch) {
-		if !same {
-			c.markSessionDirty(c.sessions[t.NodeId])
-		}
-	}
-	return same
-}
-
-func roleImage(j *pb.Job, role string) string {
-	for _, r := range j.GetSpec().GetRoles() {
-		if r.Name == role {
-			return r.Image
-		}
-	}
-	return ""
 }
 
 // unreadyTasks returns up to limit tasks of a job's newest attempt that have not reported
@@ -132,8 +99,10 @@ func (c *Controller) unreadyTasks(j *pb.Job, limit int) (tasks []*pb.Task) {
 }
 
 // waitsForGang reports whether a task must be held at the start barrier.
-func (at *agentTask) waitsForGang(t *pb.Task, a *pb.Attempt, j *pb.Job) bool {
-	return t.State == pb.TaskState_TASK_STATE_ASSIGNED && (a.GetWorldSize() > 1 || len(j.GetSpec().GetServices()) > 0) && !at.gangReady
+func (c *Controller) waitsForGang(k *agentTask, t *pb.Task, a *pb.Attempt) bool {
+	_, hasImage := c.pinnedImage(t)
+	hasBarrier := a.GetWorldSize() > 1 || len(c.st.Job(t.JobId).GetSpec().GetServices()) > 0 || hasImage
+	return t.State == pb.TaskState_TASK_STATE_ASSIGNED && hasBarrier && !k.gangReady
 }
 
 // explainStartBarrier lists the ranks that a placed gang is waiting for. It returns nil if the gang

@@ -221,7 +221,7 @@ func makeNode(id string, cpus int64, gpus int) *pb.Node {
 }
 
 // parseTaskReport parses TASK=STATE. The state READY means that the task is prepared but not
-// started; READY:IMAGE/LOOKUPS[/own] also describes its container image.
+// started; READY:IMAGE also describes its container image. No registry has an image whose name starts with "local".
 func parseTaskReport(t testing.TB, word string) *pb.TaskReport {
 	t.Helper()
 	id, name, ok := strings.Cut(word, "=")
@@ -246,8 +246,10 @@ func parseTaskReport(t testing.TB, word string) *pb.TaskReport {
 		report.ExitCode = 1
 	}
 	if contained {
-		parts := strings.Split(image, "/")
-		report.Image = &pb.FoundImage{Id: "id-" + parts[0], Reference: "team/train@" + parts[0], Lookups: int32(parseInt(t, parts[1])), Own: len(parts) > 2}
+		report.Image = &pb.FoundImage{Id: "id-" + image}
+		if !strings.HasPrefix(image, "local") {
+			report.Image.Reference = "team/train@" + image
+		}
 	}
 	return report
 }
@@ -284,6 +286,8 @@ func submitCommand(t testing.TB, words []string) *pb.Command {
 			role.Resources.CpuMilli = 1000 * n
 		case "gpus":
 			role.Resources.Gpus = int32(n)
+		case "image":
+			role.Image = fmt.Sprint("team/train:", n)
 		case "lost":
 			spec.LostAfterMs = n
 		case "replace":

@@ -1,11 +1,13 @@
 package jobspec
 
 import (
+	"path"
 	"strings"
 
 	"llmos/proto/fault"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/registryauth"
 	"llmos/proto/taskconventions"
 	"llmos/proto/util/lazyregexp"
 )
@@ -91,6 +93,8 @@ func validateSecretUses(r *pb.RoleSpec) (errs []*fault.Error) {
 		case !isValidSecretReference(use.Secret):
 			e = invalidf("invalid secret name %s", fault.Quoted(use.Secret)).
 				Hint("use NAME or QUEUE/NAME, such as hf-token or vision/hf-token")
+		case path.Base(use.Secret) == registryauth.SecretName:
+			e = invalidf("secret %s is only for pulling images", use.Secret).Hint("remove the entry; llmos uses the secret without it")
 		case use.Hide && use.Show:
 			e = invalidf("the secret is both hidden and shown in the log").Hint("remove one of the two options")
 		case use.Env && taskconventions.IsReservedEnv(name):

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
@@ -53,7 +54,8 @@ func TestImageFileRequiresNodeWithApptainer(t *testing.T) {
 	for image, want := range map[string]string{"/shared/train.sif": "both files", "python:3.12": "both docker files", "": "both docker files none"} {
 		job, fits := JobFromSpec(&pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Image: image}}}), ""
 		for _, n := range nodes {
-			reason := scheduler.CheckFeasible(job, []scheduler.Node{{ID: n.Id, Name: n.Id, Labels: NodeLabels(n), NoContainerRuntime: LacksContainerRuntime(n), CPU: 1}})
+			node := scheduler.Node{ID: n.Id, Name: n.Id, Labels: NodeLabels(n), NoContainerRuntime: state.RunsNoImages(n), CPU: 1}
+			reason := scheduler.CheckFeasible(job, []scheduler.Node{node})
 			if reason.Cause == scheduler.CauseNone {
 				fits += " " + n.Id
 			} else if n.Id == "docker" && reason.Text != "no eligible nodes: the job requires nodes where Apptainer can run /shared/train.sif" {

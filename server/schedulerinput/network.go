@@ -15,22 +15,24 @@ import (
 // Podman. Operator-defined labels cannot have these keys.
 const labelNoNetworkIsolation, labelNoContainerNetworkIsolation = "tasks reach every network", "tasks in containers reach every network"
 
+var hasDockerOrPodman = &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}}
+
 // labelIsolatesQueues marks nodes that can run the tasks of an isolated queue.
 const labelIsolatesQueues = "isolates queues"
 
 // These remedies apply when no node can enforce a queue's network policy or isolation.
 const (
 	agentRemedy     = "use another queue, or ask a cluster operator to add a node whose agent can enforce the queue's restrictions"
-	containerRemedy = "use another queue, run the job without an image, or ask a cluster operator to add a node that runs images with Apptainer"
+	containerRemedy = "use another queue, run the job without an image, or ask a cluster operator to add a node that runs images itself"
 
 	multiTeamAgentRemedy     = "ask an administrator to fix the nodes that this command lists: llmos security check"
-	multiTeamContainerRemedy = "run the job without an image, or ask a cluster operator to add a node that runs images with Apptainer"
+	multiTeamContainerRemedy = "run the job without an image, or ask a cluster operator to add a node that runs images itself"
 )
 
 // networkConstraints returns the node constraints needed to enforce a queue's network policy and
 // isolation for a job.
-func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.NodeExpr {
-	all := isolationConstraints(rules, spec)
+func networkConstraints(rules state.QueueRules, spec *pb.JobSpec, sandbox imageSandbox) []scheduler.NodeExpr {
+	all := isolationConstraints(rules, spec, sandbox)
 	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {
 		return all
 	}
@@ -38,13 +40,13 @@ func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.No
 	all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkIsolation}},
 		Description: rule + " (the agent must run as root, on Linux 4.18 or later)", Remedy: agentRemedy})
 	if usesContainerRuntime(spec) {
-		all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-			Description: rule + " in containers (only Apptainer supports this, not Docker or Podman)", Remedy: containerRemedy})
+		all = append(all, sandbox.orInSandbox(scheduler.NodeExpr{Not: hasDockerOrPodman,
+			Description: rule + " in containers (only Apptainer supports this, not Docker or Podman)", Remedy: containerRemedy}))
 	}
 	return all
 }
 
-func isolationConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.NodeExpr {
+func isolationConstraints(rules state.QueueRules, spec *pb.JobSpec, sandbox imageSandbox) []scheduler.NodeExpr {
 	if rules.Isolated == "" {
 		return nil
 	}
@@ -57,8 +59,8 @@ func isolationConstraints(rules state.QueueRules, spec *pb.JobSpec) []scheduler.
 	all := []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
 		Description: "the agent can isolate queue " + queue + " (see llmos agent --check)", Remedy: nodeRemedy}}
 	if usesContainerRuntime(spec) {
-		all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-			Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + queue, Remedy: imageRemedy})
+		all = append(all, sandbox.orInSandbox(scheduler.NodeExpr{Not: hasDockerOrPodman,
+			Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + queue, Remedy: imageRemedy}))
 	}
 	if rules.IsolatedByDefault {
 		for i := range all {

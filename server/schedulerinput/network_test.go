@@ -45,7 +45,7 @@ func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
 	} {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, Image: c.image}}}
 		nodes := []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(c.node), CPU: 1, PortMin: 1, PortMax: 9}}
-		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes).Text
+		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil, nil), nodes).Text
 		if (reason != "") != (c.wantReason != "") || !strings.Contains(reason, c.wantReason) {
 			t.Errorf("case %+v: CheckFeasible() = %q, want %q", c, reason, c.wantReason)
 		}

@@ -32,7 +32,8 @@ func NodesAtFullCapacity(st *state.State) []scheduler.Node {
 // EmptyNode converts a node as if it were empty, ready and healthy. Devices with DEVICE_HEALTH_GONE
 // are omitted.
 func EmptyNode(n *pb.Node) scheduler.Node {
-	return scheduler.Node{ID: n.Id, Name: n.Name, Labels: NodeLabels(n), NoContainerRuntime: LacksContainerRuntime(n), CPU: n.CpuMilli, CPUFree: n.CpuMilli,
+	return scheduler.Node{ID: n.Id, Name: n.Name, Labels: NodeLabels(n), NoContainerRuntime: state.RunsNoImages(n),
+		CPU: n.CpuMilli, CPUFree: n.CpuMilli,
 		Memory: n.MemoryBytes, MemFree: n.MemoryBytes, MemReserved: n.MemoryKeptBytes, Disk: n.TaskDiskBytes, DiskFree: n.TaskDiskBytes,
 		VolumeDiskFree: n.TaskDiskBytes, PortMin: n.PortMin, PortMax: n.PortMax,
 		Devices: devicesFromProto(n), Rented: n.PoolHost != ""}
@@ -52,9 +53,6 @@ func deviceProfile(d *pb.Device) string {
 	}
 	return d.GetMigProfile()
 }
-
-// LacksContainerRuntime reports whether the node has reported that it has no container runtime.
-func LacksContainerRuntime(n *pb.Node) bool { return n.GetEngine() != nil && n.Engine.Kind == "" }
 
 // defaultsToRoot reports whether tasks that specify no user run as root on n. An agent that reports
 // no task user is assumed to use root.
@@ -81,6 +79,7 @@ func NodeLabels(n *pb.Node) map[string]string {
 	addMountLabels(n, labels)
 	setQueueLimitLabels(n, labels)
 	setTrustLabels(n, labels)
+	setImageLabels(n, labels)
 	if n.GetEngine().GetFileRunner() != "" {
 		labels[labelRunsImageFiles] = ""
 	}

@@ -23,14 +23,18 @@ type PolicyEnforcer struct {
 
 // ConstrainJob returns job with the node constraints that the policies require. Under
 // security.multi_team, it also lowers the priority to the queue's limit. limit is the limit on the
-// job's rights, or nil.
-func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
+// job's rights, or nil. images is the job's record of its images.
+func (e *PolicyEnforcer) ConstrainJob(
+	st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit, images []*pb.PinnedImage,
+) scheduler.Job {
 	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.AdmittedActor(job.User, limit), job.Queue)
 	if runAs.Rules.MultiTeam { // a job that was submitted before the setting was turned on can exceed the limit
 		job.Priority = min(job.Priority, cmp.Or(runAs.Rules.PriorityMax, job.Priority))
 	}
-	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.Rules, spec), runAs.nodeConstraints(spec))
+	sandbox := findImageSandbox(spec, images)
+	all := slices.Concat(e.queueLimits.constraints(st, job.Queue), networkConstraints(runAs.Rules, spec, sandbox))
+	all = slices.Concat(all, runAs.nodeConstraints(spec), sandbox.constraints())
 	if !runAs.User.CanManageNodes() && st.Supports(stateversion.TeamDefaults) {
 		all = append(all, rootAgentConstraint(job.Queue))
 	}
@@ -80,6 +84,11 @@ func (e *PolicyEnforcer) TaskPrivileges(st *state.State, j *pb.Job, role *pb.Rol
 	isAdminScript := !standing.Confined && j.GetSpec().GetSlurm() != nil
 	standing.NestedContainers = rules.NestedContainers || isAdminScript && rules.Isolated == ""
 	return standing
+}
+
+// IsConfined reports whether a job lacks the rights of a cluster operator.
+func (e *PolicyEnforcer) IsConfined(st *state.State, j *pb.Job) bool {
+	return !e.accessTable(st).JobActor(j).CanManageNodes()
 }
 
 // UserName returns the name of the user with the given ID, or "" if no such user exists.

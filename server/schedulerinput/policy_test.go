@@ -50,7 +50,7 @@ func TestUnmetQueuePolicyConstraintsGetSpecificHints(t *testing.T) {
 		}
 		job := JobFromSpec(c.spec)
 		job.User = "u-bob"
-		reason := scheduler.CheckFeasible((&PolicyEnforcer{}).ConstrainJob(st, job, c.spec, nil), nodes)
+		reason := scheduler.CheckFeasible((&PolicyEnforcer{}).ConstrainJob(st, job, c.spec, nil, nil), nodes)
 		if !strings.Contains(reason.Remedy, c.want) || strings.Contains(reason.Remedy, labels) != c.wantLabels {
 			t.Errorf("%s: the CheckFeasible() reason %q has the remedy %q, want %q (with the label remedy: %v)", c.name, reason.Text, reason.Remedy, c.want, c.wantLabels)
 		}

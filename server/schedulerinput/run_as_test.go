@@ -54,7 +54,7 @@ func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
 		if (err != nil) != (c.wantError != "") || err != nil && !strings.Contains(err.Message, c.wantError) {
 			t.Errorf("case %+v: CheckRoles() = %v, want error text %q", c, err, c.wantError)
 		}
-		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes(c.taskUser)).Text
+		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil, nil), nodes(c.taskUser)).Text
 		if (reason != "") != (c.wantReason != "") || !strings.Contains(reason, c.wantReason) {
 			t.Errorf("case %+v: CheckFeasible() = %q, want %q", c, reason, c.wantReason)
 		}
@@ -78,7 +78,7 @@ func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, User: c.user}}}
 		job := JobFromSpec(spec)
 		job.User = c.who
-		if reason := scheduler.CheckFeasible(guard.ConstrainJob(st, job, spec, nil), asRoot).Text; (reason == "") != c.runs {
+		if reason := scheduler.CheckFeasible(guard.ConstrainJob(st, job, spec, nil, nil), asRoot).Text; (reason == "") != c.runs {
 			t.Errorf("case %+v: CheckFeasible() = %q, want feasible = %v", c, reason, c.runs)
 		}
 		if err := runAsPolicyFor(st, c.queue, c.who == "u-ann").CheckRoles(spec); c.user != "" && (err == nil) != c.runs {

@@ -27,7 +27,7 @@ func setTrustLabels(n *pb.Node, labels map[string]string) {
 // orTrustsQueue returns a constraint that also accepts the nodes that trust a queue.
 func orTrustsQueue(constraint scheduler.NodeExpr, queue string) scheduler.NodeExpr {
 	choices := []scheduler.NodeExpr{
-		{Match: constraint.Match, Not: constraint.Not},
+		{Match: constraint.Match, Not: constraint.Not, Any: constraint.Any},
 		{Match: &scheduler.LabelMatch{Key: trustedQueueLabel(state.TrustsAllQueues)}},
 	}
 	for above := queue; above != ""; above = state.QueueParent(above) {
@@ -46,10 +46,10 @@ func rootAgentConstraint(queue string) scheduler.NodeExpr {
 	}, queue)
 }
 
-// IsolatedQueue returns the queue for which a node isolates the tasks of a role in queue, or "" for no
+// IsolatedQueue returns the queue for which a node isolates a task of queue, or "" for no
 // isolation. A node that trusts the queue is exempt only from security.multi_team, and only if it cannot comply.
-func IsolatedQueue(rules state.QueueRules, queue string, role *pb.RoleSpec, n *pb.Node) string {
-	runsInContainer := needsContainerRuntime(role) && n.GetEngine().GetSocket() != ""
+func IsolatedQueue(rules state.QueueRules, queue string, a *pb.Assignment, n *pb.Node) string {
+	runsInContainer := needsContainerRuntime(a.Role) && a.ImageContent == nil && n.GetEngine().GetSocket() != ""
 	canIsolate := n.GetIsolatesQueues() && !runsInContainer
 	if rules.IsolatedByDefault && !canIsolate && state.NodeTrustsQueue(n, queue) {
 		return ""

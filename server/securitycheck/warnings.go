@@ -28,7 +28,8 @@ func MultiTeamWarnings(st *state.State, queues state.QueueReader) (warnings []st
 	})
 	warn(namesWhere(nodes, nodeName, func(n *pb.Node) bool { return !n.IsolatesQueues }), "node",
 		"%s cannot isolate queues and will start no more jobs (%s); to see the fix, run: llmos security check; "+trustRemedy)
-	warn(namesWhere(nodes, nodeName, func(n *pb.Node) bool { return n.IsolatesQueues && n.GetEngine().GetSocket() != "" }), "node",
+	needsDocker := func(n *pb.Node) bool { return n.GetEngine().GetSocket() != "" && n.Engine.SandboxArchitecture == "" }
+	warn(namesWhere(nodes, nodeName, func(n *pb.Node) bool { return n.IsolatesQueues && needsDocker(n) }), "node",
 		"isolated queues cannot use Docker or Podman, so images that need those runtimes will not start on %s (%s); "+
 			"use Apptainer image files instead; "+trustRemedy)
 	warn(namesWhere(slices.Collect(st.UnfinishedJobs()), (*pb.Job).GetId, func(j *pb.Job) bool {

@@ -37,7 +37,7 @@ func TestApptainerJobRunsFromImageFile(t *testing.T) {
 	}
 	waits := c.submit(newImageFileSpec("waits", "true"))
 	c.WaitForJob(waits, "a pending reason about Apptainer", func(v *pb.JobView) bool {
-		return strings.Contains(v.WaitingReason, "no node has a working container runtime")
+		return strings.Contains(v.WaitingReason, "Apptainer can run")
 	})
 	if _, err := apptainer.Install(dir); err != nil {
 		t.Fatal(err)

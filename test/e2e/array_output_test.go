@@ -101,7 +101,8 @@ outputs: [{path: out, artifact: tokens}]
 		t.Errorf("llmos why: %v, want a failed job with %q", r, conflict)
 	}
 	c.Must(os.WriteFile(filepath.Join(dir, "out", "stale"), []byte("local"), 0o644))
-	if r := runCLI(t, c, "data", "pull", "--force", "--delete", "tokens", dir); r.code != 6 || !strings.Contains(r.stderr, "add --by-index") {
+	r := runCLI(t, c, "data", "pull", "--force", "--delete", "tokens", dir)
+	if r.code != 6 || !strings.Contains(r.stderr, "add --by-index") {
 		t.Errorf("llmos data pull: %v, want exit code 6 and a hint", r)
 	}
 	if got := listFileTexts(t, dir); !strings.Contains(got, "out/stale=local") {

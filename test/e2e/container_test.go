@@ -44,7 +44,8 @@ func testContainerJobs(t *testing.T, kind string) {
 		t.Fatal(err)
 	}
 	c := startClusterWith(t, rig.Config{Servers: 1, Agents: 1, Devices: "2xH100-80GB", AgentArgs: func(int) []string {
-		return []string{"--task-mount", topology + ":/opt/site/topo.xml", "--task-env", "NCCL_TOPO_FILE=/opt/site/topo.xml"}
+		return []string{"--task-mount", topology + ":/opt/site/topo.xml", "--task-env", "NCCL_TOPO_FILE=/opt/site/topo.xml",
+			"--no-image-sandbox"}
 	}}, testTimeout)
 	spec := c.newJobSpec("boxed", 1, 0)
 	spec.May, spec.Roles[0].Image = []string{"submit"}, rig.EngineImage

@@ -39,7 +39,7 @@ func TestRanksUseSameImageAfterTagMoves(t *testing.T) {
 		engines = append(engines, e)
 	}
 	c := startClusterWith(t, rig.Config{Servers: 1, Agents: len(engines), Devices: "1xH100-80GB",
-		AgentArgs: func(i int) []string { return []string{"--engine", engines[i].Socket} }}, testTimeout)
+		AgentArgs: func(i int) []string { return []string{"--engine", engines[i].Socket, "--no-image-sandbox"} }}, testTimeout)
 	image := registry.Addr + "/team/train:1"
 	publish := func(by *rig.Engine, release string) {
 		if err := by.Publish(c.Ctx, image, "ENV RELEASE="+release); err != nil {

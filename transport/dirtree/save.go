@@ -258,6 +258,20 @@ func (l *Listing) hashOnce(ctx context.Context, onRead func(bytes int64)) (*chun
 // Compose returns stored entries as new content for an upload. The files keep their hashes, so Compose reads no data
 // unless the tree exceeds the limits of a manifest.
 func (t *Tree) Compose(ctx context.Context) (*chunk.LocalFiles, error) {
+	l := t.listing()
+	var files []chunk.TreeFile
+	for _, p := range l.Divide(MaxOwnFiles) {
+		f := p.Describe(chunk.TreeFile{Reader: io.NewSectionReader(p, 0, p.size)})
+		if e := p.Entries[0]; !p.isPack && e.IsWholeFile() {
+			f.Hashes = e.Content.Manifest().HashesOf(int(e.File))
+		}
+		files = append(files, f)
+	}
+	return chunk.HashFiles(ctx, l.Name, append(files, l.IndexFiles()...), nil, nil)
+}
+
+// listing returns the entries in the order of a walk.
+func (t *Tree) listing() *Listing {
 	l := &Listing{Name: t.Name}
 	inodes := map[[2]any]uint64{}
 	for i, stored := range t.Entries {
@@ -269,13 +283,5 @@ func (t *Tree) Compose(ctx context.Context) (*chunk.LocalFiles, error) {
 		l.Entries = append(l.Entries, e)
 	}
 	slices.SortFunc(l.Entries, func(a, b *ListedEntry) int { return comparePaths(a.Path, b.Path) })
-	var files []chunk.TreeFile
-	for _, p := range l.Divide(MaxOwnFiles) {
-		f := p.Describe(chunk.TreeFile{Reader: io.NewSectionReader(p, 0, p.size)})
-		if e := p.Entries[0]; !p.isPack && e.IsWholeFile() {
-			f.Hashes = e.Content.Manifest().HashesOf(int(e.File))
-		}
-		files = append(files, f)
-	}
-	return chunk.HashFiles(ctx, l.Name, append(files, l.IndexFiles()...), nil, nil)
+	return l
 }

@@ -60,7 +60,7 @@ func (rs *Restorer) canMountFor(a *pb.Assignment) bool {
 	if !rs.canMount.Load() || rs.manager.Site().CanParkProcesses(a) {
 		return false
 	}
-	return !taskenv.RunsInContainer(a) || container.RuntimeSeesOwnMounts(rs.manager.Site().RuntimeSocket)
+	return !taskenv.RunsInContainer(a) || a.ImageContent != nil || container.RuntimeSeesOwnMounts(rs.manager.Site().RuntimeSocket)
 }
 
 // mountOnDemandFiles adds the tree's on-demand files to the resume directory. If d is not nil, the files

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"net/url"
 	"os"
@@ -21,6 +19,7 @@ import (
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/taskfs"
+	"llmos/proto/registryauth"
 	"llmos/proto/util/ctxtime"
 )
 
@@ -35,13 +34,14 @@ const (
 
 // ApptainerPull describes how to pull a registry image into a SIF file.
 type ApptainerPull struct {
-	Binary       string // path of the apptainer or singularity binary
-	Image        string // image reference
-	CacheDir     string // directory for image files
-	TempDir      string // directory for intermediate files
-	RegistryAuth string // optional credentials, in the format of the X-Registry-Auth header
-	MutableTag   bool   // the tag may later refer to a different image
-	User         *syscall.Credential
+	Binary     string // path of the apptainer or singularity binary
+	Image      string // image reference
+	CacheDir   string // directory for image files
+	TempDir    string // directory for intermediate files
+	Name       string // optional tag whose file becomes the pulled one, for a later outage of the registry
+	Login      registryauth.Login
+	MutableTag bool // the tag may later refer to a different image
+	User       *syscall.Credential
 
 	stallTimeout time.Duration // 0 means docker.PullStallTimeout
 }
@@ -84,6 +84,11 @@ func (p ApptainerPull) Run(ctx context.Context, files *taskfs.Dir) error {
 	defer files.RemoveAll(tmpPath)
 	if err := p.pull(ctx, tmpPath); err != nil {
 		return err
+	}
+	if p.Name != "" && p.Name != p.Image {
+		tagPath := ApptainerPull{CacheDir: p.CacheDir, Image: p.Name}.ImagePath()
+		_ = files.RemoveAll(tagPath)
+		_ = files.Link(tmpPath, tagPath) // the task does not need the link
 	}
 	return files.Rename(tmpPath, p.ImagePath())
 }
@@ -129,13 +134,11 @@ func (p ApptainerPull) watchProgress(ctx context.Context, pgid int, watchdog *do
 
 // authEnv returns the environment variables with the registry user name and password, if any.
 func (p ApptainerPull) authEnv() []string {
-	var login struct{ Username, Password string }
-	text, err := base64.URLEncoding.DecodeString(p.RegistryAuth)
-	if err != nil || json.Unmarshal(text, &login) != nil || login.Username == "" {
+	if p.Login.Username == "" {
 		return nil
 	}
 	_, settings := apptainerEnvPrefixes(p.Binary)
-	return []string{settings + "DOCKER_USERNAME=" + login.Username, settings + "DOCKER_PASSWORD=" + login.Password}
+	return []string{settings + "DOCKER_USERNAME=" + p.Login.Username, settings + "DOCKER_PASSWORD=" + p.Login.Password}
 }
 
 // outputTail is a writer that keeps only the end of a program's output.

@@ -16,49 +16,45 @@ import (
 // ErrorContext holds the details of a failed request that appear in error messages.
 type ErrorContext struct {
 	Image, Registry, Node string
+	Queue                 string
 	HasAuth               bool // registry credentials were sent with the request
 }
 
-// PullErrorKind distinguishes the pull errors that callers handle differently.
-type PullErrorKind int
-
-// Kinds of pull errors.
-const (
-	PullErrorOther    PullErrorKind = iota
-	PullErrorNotFound               // the image or the registry does not exist
-)
-
 // pullErrorPatterns maps lowercase substrings of runtime errors to messages. The first match wins.
 // Each substring contains a space or a colon, to avoid matching part of an image name. IMAGE,
-// REGISTRY, NODE and MACHINE are placeholders.
+// REGISTRY, NODE, QUEUE, LOGIN and MACHINE are placeholders.
 var pullErrorPatterns = []struct {
 	substring string
-	kind      PullErrorKind
 	message   string
 }{
-	{"no space left on device", PullErrorOther, "node NODE does not have enough disk space for image IMAGE (free space on the node; llmos removes only unused images that it pulled itself)"},
-	{"disk quota exceeded", PullErrorOther, "image IMAGE exceeds the disk quota on node NODE"},
-	{"invalid reference format", PullErrorOther, msgInvalidName},
-	{"name must be lowercase", PullErrorOther, msgInvalidName},
-	{"repository does not exist or may require", PullErrorNotFound, "image IMAGE does not exist in registry REGISTRY, or node NODE has no access to it (check the image name; for a private image, run on the node: docker login REGISTRY)"},
-	{"manifest unknown", PullErrorNotFound, msgImageNotFound},
-	{"name unknown", PullErrorNotFound, msgImageNotFound},
-	{"no such host", PullErrorNotFound, "cannot pull image IMAGE, because the host name of registry REGISTRY does not resolve (check the image name and the DNS configuration of node NODE)"},
-	{"no matching manifest", PullErrorOther, msgNoPlatformMatch},
-	{"no image found in", PullErrorOther, msgNoPlatformMatch},
-	{"no basic auth credentials", PullErrorOther, msgAuthRequired},
-	{"authentication required", PullErrorOther, msgAuthRequired},
-	{": unauthorized", PullErrorOther, msgAuthRequired},
-	{"invalid username", PullErrorOther, msgAuthRequired},
-	{"denied:", PullErrorOther, "registry REGISTRY denied node NODE access to image IMAGE (ask the image's owner for access, or log in on the node with an account that has access: docker login REGISTRY)"},
-	{"toomanyrequests:", PullErrorOther, msgRateLimited},
-	{"too many requests", PullErrorOther, msgRateLimited},
-	{"server gave http response to https", PullErrorOther, "registry REGISTRY supports only plain HTTP, which the container runtime on node NODE rejects (add the registry to the runtime's insecure registries, or enable TLS on the registry)"},
-	{"x509:", PullErrorOther, "the container runtime on node NODE does not trust the certificate of registry REGISTRY (copy the CA certificate to /etc/docker/certs.d/REGISTRY/ca.crt on the node)"},
-	{"verification failed for digest", PullErrorOther, msgCorruptImage},
-	{"does not match expected", PullErrorOther, msgCorruptImage},
-	{"digest did not match", PullErrorOther, msgCorruptImage},
-	{"unexpected eof", PullErrorOther, "registry REGISTRY closed the connection after sending only part of image IMAGE (check the registry and the network between the registry and node NODE)"},
+	{"no space left on device", "node NODE does not have enough disk space for image IMAGE " +
+		"(free space on the node; llmos removes only unused images that it pulled itself)"},
+	{"disk quota exceeded", "image IMAGE exceeds the disk quota on node NODE"},
+	{"invalid reference format", msgInvalidName},
+	{"name must be lowercase", msgInvalidName},
+	{"repository does not exist or may require", msgMissingOrPrivate},
+	{"manifest unknown", msgImageNotFound},
+	{"name unknown", msgImageNotFound},
+	{"no such host", "cannot pull image IMAGE, because the host name of registry REGISTRY does not resolve " +
+		"(check the image name and the DNS configuration of node NODE)"},
+	{"no matching manifest", msgNoPlatformMatch},
+	{"no image found in", msgNoPlatformMatch},
+	{"no basic auth credentials", msgAuthRequired},
+	{"authentication required", msgAuthRequired},
+	{": unauthorized", msgAuthRequired},
+	{"invalid username", msgAuthRequired},
+	{"denied:", msgDenied},
+	{"toomanyrequests:", msgRateLimited},
+	{"too many requests", msgRateLimited},
+	{"server gave http response to https", "registry REGISTRY supports only plain HTTP, which the container runtime on node NODE rejects " +
+		"(add the registry to the runtime's insecure registries, or enable TLS on the registry)"},
+	{"x509:", "the container runtime on node NODE does not trust the certificate of registry REGISTRY " +
+		"(copy the CA certificate to /etc/docker/certs.d/REGISTRY/ca.crt on the node)"},
+	{"verification failed for digest", msgCorruptImage},
+	{"does not match expected", msgCorruptImage},
+	{"digest did not match", msgCorruptImage},
+	{"unexpected eof", "registry REGISTRY closed the connection after sending only part of image IMAGE " +
+		"(check the registry and the network between the registry and node NODE)"},
 }
 
 // Messages shared by several patterns.
@@ -66,17 +62,25 @@ const (
 	msgInvalidName     = "invalid image name IMAGE (use a lowercase name such as docker.io/library/python:3.12)"
 	msgImageNotFound   = "image IMAGE was not found in registry REGISTRY (check the image name and tag)"
 	msgNoPlatformMatch = "image IMAGE is not built for MACHINE, the architecture of node NODE (build the image for that architecture too)"
-	msgAuthRequired    = "registry REGISTRY requires authentication for image IMAGE, but node NODE has no credentials (on the node, run as the agent's user: docker login REGISTRY)"
-	msgAuthRejected    = "registry REGISTRY rejected the credentials of node NODE, which may have expired (on the node, run as the agent's user: docker login REGISTRY)"
+	msgAuthRequired    = "registry REGISTRY requires authentication for image IMAGE, but queue QUEUE has no login (run: LOGIN)"
+	msgAuthRejected    = "registry REGISTRY rejected the login, which may have expired (run: LOGIN)"
 	msgCorruptImage    = "registry REGISTRY sent a corrupt copy of image IMAGE (push the image again, or check the network between the registry and node NODE)"
-	msgRateLimited     = "node NODE has reached the pull rate limit of registry REGISTRY (logging in to the registry on the node may raise the limit)"
+	msgRateLimited     = "node NODE has reached the pull rate limit of registry REGISTRY (a login may raise the limit: LOGIN)"
+)
+
+// Messages that do not fit on a line of pullErrorPatterns.
+const (
+	msgMissingOrPrivate = "image IMAGE does not exist in registry REGISTRY, or queue QUEUE has no access to it " +
+		"(check the image name; for a private image, run: LOGIN)"
+	msgDenied = "registry REGISTRY denied queue QUEUE access to image IMAGE " +
+		"(ask the image's owner for access, or store a login that has access: LOGIN)"
 )
 
 // ExplainPullError returns a user-facing message for a failed pull. If the error is not recognized,
 // ok is false.
-func (c ErrorContext) ExplainPullError(err error) (message string, kind PullErrorKind, ok bool) {
+func (c ErrorContext) ExplainPullError(err error) (message string, ok bool) {
 	if err == nil {
-		return "", PullErrorOther, false
+		return "", false
 	}
 	text := ": " + strings.ToLower(err.Error()) // lets ": unauthorized" match an error that consists of that word
 	for _, row := range pullErrorPatterns {
@@ -85,11 +89,13 @@ func (c ErrorContext) ExplainPullError(err error) (message string, kind PullErro
 			if output == msgAuthRequired && c.HasAuth {
 				output = msgAuthRejected
 			}
-			fill := strings.NewReplacer("IMAGE", c.Image, "REGISTRY", c.Registry, "NODE", c.Node, "MACHINE", "linux/"+runtime.GOARCH)
-			return fill.Replace(output), row.kind, true
+			login := "llmos secret login " + c.Registry + " --queue " + c.Queue + " --username USER"
+			fill := strings.NewReplacer("IMAGE", c.Image, "REGISTRY", c.Registry, "NODE", c.Node, "QUEUE", c.Queue, "LOGIN", login,
+				"MACHINE", "linux/"+runtime.GOARCH)
+			return fill.Replace(output), true
 		}
 	}
-	return "", PullErrorOther, false
+	return "", false
 }
 
 // mountErrorPatterns maps substrings of a runtime's mount errors to reasons.

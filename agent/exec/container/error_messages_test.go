@@ -11,18 +11,21 @@ import (
 
 // The error texts in these tests come from Docker 20.10, Podman 4.3, their registries and runc 1.1.
 func TestImagePullErrorsAreExplained(t *testing.T) {
+	const login = "llmos secret login r.example --queue q --username USER)"
+	const noLogin = "registry r.example requires authentication for image r.example/trian:1, but queue q has no login (run: " + login
 	for _, c := range []struct{ name, answer, want string }{
 		{"absent, of Docker", "manifest for r.example/trian:1 not found: manifest unknown: manifest unknown", "image r.example/trian:1 was not found in registry r.example (check the image name and tag)"},
 		{"absent, of Podman", "initializing source docker://r.example/trian:1: reading manifest 1 in r.example/trian: manifest unknown: manifest unknown",
 			"image r.example/trian:1 was not found in registry r.example (check the image name and tag)"},
 		{"absent or private", "pull access denied for trian, repository does not exist or may require 'docker login': denied: requested access to the resource is denied",
-			"image r.example/trian:1 does not exist in registry r.example, or node n1 has no access to it (check the image name; for a private image, run on the node: docker login r.example)"},
+			"image r.example/trian:1 does not exist in registry r.example, or queue q has no access to it " +
+				"(check the image name; for a private image, run: " + login},
 		{"no login, of Docker", `Head "http://r.example/v2/trian/manifests/1": no basic auth credentials`,
-			"registry r.example requires authentication for image r.example/trian:1, but node n1 has no credentials (on the node, run as the agent's user: docker login r.example)"},
+			noLogin},
 		{"no login, of Podman", "initializing source docker://r.example/trian:1: reading manifest 1 in r.example/trian: unauthorized: authentication required",
-			"registry r.example requires authentication for image r.example/trian:1, but node n1 has no credentials (on the node, run as the agent's user: docker login r.example)"},
+			noLogin},
 		{"an old login", "unauthorized: authentication required",
-			"registry r.example rejected the credentials of node n1, which may have expired (on the node, run as the agent's user: docker login r.example)"},
+			"registry r.example rejected the login, which may have expired (run: " + login},
 		{"half a layer", `writing blob: storing blob to file "/var/tmp/storage4199696455/1": happened during read: unexpected EOF`,
 			"registry r.example closed the connection after sending only part of image r.example/trian:1 (check the registry and the network between the registry and node n1)"},
 		{"other bytes, of Docker", "filesystem layer verification failed for digest sha256:b34049ed437d0122a22de0e209ae51877e7b053e9b5039bde9173a6f0f851381",
@@ -33,7 +36,7 @@ func TestImagePullErrorsAreExplained(t *testing.T) {
 			"registry r.example sent a corrupt copy of image r.example/trian:1 (push the image again, or check the network between the registry and node n1)"},
 		{"another description, of Podman", "parsing image configuration: Download config.json digest sha256:50 does not match expected sha256:d9",
 			"registry r.example sent a corrupt copy of image r.example/trian:1 (push the image again, or check the network between the registry and node n1)"},
-		{"a word alone", "unauthorized", "registry r.example requires authentication for image r.example/trian:1, but node n1 has no credentials (on the node, run as the agent's user: docker login r.example)"},
+		{"a word alone", "unauthorized", noLogin},
 		{"no name, of Docker", "invalid reference format: repository name must be lowercase",
 			"invalid image name r.example/trian:1 (use a lowercase name such as docker.io/library/python:3.12)"},
 		{"no name, of Podman", "normalizing image: normalizing name for compat API: repository name must be lowercase",
@@ -46,16 +49,19 @@ func TestImagePullErrorsAreExplained(t *testing.T) {
 			"registry r.example supports only plain HTTP, which the container runtime on node n1 rejects (add the registry to the runtime's insecure registries, or enable TLS on the registry)"},
 		{"its own authority", `Get "https://r.example/v2/": x509: certificate signed by unknown authority`,
 			"the container runtime on node n1 does not trust the certificate of registry r.example (copy the CA certificate to /etc/docker/certs.d/r.example/ca.crt on the node)"},
-		{"too many", "toomanyrequests: You have reached your pull rate limit", "node n1 has reached the pull rate limit of registry r.example (logging in to the registry on the node may raise the limit)"},
+		{"too many", "toomanyrequests: You have reached your pull rate limit",
+			"node n1 has reached the pull rate limit of registry r.example (a login may raise the limit: " + login},
 		{"another processor", "no matching manifest for linux/amd64 in the manifest list entries",
 			"image r.example/trian:1 is not built for linux/" + runtime.GOARCH + ", the architecture of node n1 (build the image for that architecture too)"},
 		{"forbidden", "denied: requested access to the resource is denied",
-			"registry r.example denied node n1 access to image r.example/trian:1 (ask the image's owner for access, or log in on the node with an account that has access: docker login r.example)"},
+			"registry r.example denied queue q access to image r.example/trian:1 " +
+				"(ask the image's owner for access, or store a login that has access: " + login},
 		{"something new", "the moon is in the way", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			asked := ErrorContext{Image: "r.example/trian:1", Registry: "r.example", Node: "n1", HasAuth: c.name == "an old login"}
-			got, _, ok := asked.ExplainPullError(errors.New(c.answer))
+			asked := ErrorContext{Image: "r.example/trian:1", Registry: "r.example", Node: "n1", Queue: "q"}
+			asked.HasAuth = c.name == "an old login"
+			got, ok := asked.ExplainPullError(errors.New(c.answer))
 			if got != c.want || ok != (c.want != "") {
 				t.Errorf("ExplainPullError() =\n%s, want\n%s", got, c.want)
 			}

@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,16 +17,14 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// tagCheckTimeout limits the registry request that checks whether a mutable tag has changed.
-const tagCheckTimeout = 5 * time.Second
+// registryCheckTimeout limits the request that compares a cached image with its registry.
+const registryCheckTimeout = 5 * time.Second
 
 // ResolvedImage is the image to which a name resolved on one node. It corresponds to FoundImage in
 // types.proto, which documents the fields.
 type ResolvedImage struct {
 	ID        string `json:"id"`
 	Reference string `json:"reference,omitempty"`
-	Lookups   int    `json:"lookups,omitempty"`
-	NodeLocal bool   `json:"own,omitempty"`
 }
 
 // ImageResolver finds or pulls the image of one task.
@@ -35,81 +34,152 @@ type ImageResolver struct {
 	Node   string     // node name, for messages
 	Store  ImageStore // tracks the images that llmos has pulled
 
+	Pinned ResolvedImage // the image that the job has recorded for Name; zero if there is none
+	Access RegistryAccess
+
 	Retry         func(ctx context.Context, attempt func() error) error // retries attempt on transient errors
 	LogNotice     func(text string)                                     // writes to the task log
 	SetWaitReason func(what string)                                     // reports what delays the task; "" clears the reason
 
-	registryAuth string
-	pin          *os.File // protects the resolved image from pruning; nil if llmos did not pull the image
+	hasLogin bool     // the latest request to a registry had credentials
+	pin      *os.File // protects the resolved image from pruning; nil if llmos did not pull the image
 }
 
 // Close unpins the resolved image. The image can then be pruned unless a container uses the image.
 func (r *ImageResolver) Close() { _ = r.pin.Close() }
 
-// Resolve returns the image for r.Name. It pulls the image if the image is missing or a mutable tag
-// has changed.
+// Resolve returns the job's pinned image, or else the image that r.Name has in its registry now. It pulls the image if
+// necessary.
 func (r *ImageResolver) Resolve(ctx context.Context) (docker.Image, ResolvedImage, error) {
 	defer r.SetWaitReason("")
-	lookups := 0
-	if docker.IsMutableTag(r.Name) {
-		if _, err := r.Client.InspectImage(ctx, r.Name); err == nil && r.refreshMutableTag(ctx) {
-			lookups = 1
+	reference := cmp.Or(r.Pinned.Reference, r.Name)
+	var isConfirmed, mustPull bool
+	cached, err := r.inspect(ctx, r.Name)
+	switch {
+	case docker.IsNotFound(err):
+		mustPull = r.Pinned.Reference == "" // another queue's pull may end meanwhile
+	case err != nil:
+		return docker.Image{}, ResolvedImage{}, r.explainError(err, false)
+	case r.Pinned.Reference == "":
+		if isConfirmed, err = r.confirmCached(ctx, cached); err != nil {
+			return docker.Image{}, ResolvedImage{}, r.explainError(err, true)
+		}
+		if !isConfirmed { // another task can move the name meanwhile
+			reference = cached.ID
+		}
+	case cached.ID == r.Pinned.ID: // a loaded image has no digest
+		reference = cached.ID
+	}
+	image, fetched, err := r.ensureImage(ctx, reference, mustPull)
+	if err != nil {
+		return image, ResolvedImage{}, r.explainError(err, fetched)
+	}
+	if isUnsupportedArch(image.Architecture) {
+		const message = "image %s is built for %s, but the architecture of node %s is %s"
+		return image, ResolvedImage{}, fmt.Errorf(message, r.Name, image.Architecture, r.Node, runtime.GOARCH)
+	}
+	found := ResolvedImage{ID: image.ID, Reference: r.Pinned.Reference}
+	if found.Reference == "" && (fetched || isConfirmed || r.wasPulled(image)) {
+		found.Reference = repoDigest(image, r.Name)
+	}
+	if r.Access.IsRestricted && (fetched || isConfirmed) {
+		r.Store.recordAccess(image.ID, r.Access.Queue)
+	}
+	return image, found, nil
+}
+
+func (r *ImageResolver) inspect(ctx context.Context, reference string) (image docker.Image, err error) {
+	err = r.Retry(ctx, func() (err error) {
+		image, err = r.Client.InspectImage(ctx, reference)
+		return err
+	})
+	return image, err
+}
+
+// confirmCached asks the registry about the node's image for r.Name, and pulls a newer one. It reports whether the
+// registry has confirmed the image that r.Name has afterwards. The error is nil if the task may use that image.
+func (r *ImageResolver) confirmCached(ctx context.Context, cached docker.Image) (bool, error) {
+	isLocal := originOf(cached) == "" && !r.Store.hasRecord(cached.ID)
+	if isLocal && !docker.IsMutableTag(r.Name) {
+		return false, nil
+	}
+	needsNoAccess := isLocal || !r.Access.IsRestricted
+	if !needsNoAccess && !r.Store.hasAccess(cached.ID, r.Access.Queue) {
+		return true, r.Retry(ctx, func() error { return r.askRegistry(ctx, cached, func(error) bool { return false }) })
+	}
+	mayUseCached := func(err error) bool { return needsNoAccess || starterror.Classify(err).Source == starterror.Registry }
+	err := r.askRegistry(ctx, cached, mayUseCached)
+	if err == nil || ctx.Err() != nil || !mayUseCached(err) {
+		return true, err
+	}
+	if r.wasPulled(cached) {
+		r.LogNotice("using the node's copy of image " + r.Name + ", because the registry has not confirmed the image: " + err.Error())
+	}
+	return false, nil
+}
+
+// wasPulled reports whether an image is known to come from a registry. Podman gives local builds a digest too, and so does
+// Docker's containerd store, where that digest is the ID.
+func (r *ImageResolver) wasPulled(image docker.Image) bool {
+	origin := originOf(image)
+	isProof := origin != "" && r.Client.Version().Kind != "podman" && !strings.HasSuffix(origin, "@"+image.ID)
+	return isProof || r.Store.hasRecord(image.ID)
+}
+
+// askRegistry updates a cached image with the task's credentials. isFinal is as for refresh.
+func (r *ImageResolver) askRegistry(ctx context.Context, cached docker.Image, isFinal func(error) bool) error {
+	own := repoDigest(cached, r.Name)
+	if origin := originOf(cached); own == "" && origin != "" { // the name is an ID, or a tag that exists only on the node
+		return r.refresh(ctx, origin, isFinal)
+	}
+	// Some runtimes give a digest to a local build, which a pull of the tag would replace.
+	if !docker.IsMutableTag(r.Name) && !r.Store.hasRecord(cached.ID) {
+		if err := r.refresh(ctx, own, isFinal); err != nil {
+			return err
 		}
 	}
-	image, fetched, err := r.ensureImage(ctx, r.Name, r.Retry)
-	if fetched {
-		lookups = 1
-	}
-	return r.finishResolve(image, ResolvedImage{Reference: repoDigest(image, r.Name), Lookups: lookups}, fetched, err)
+	return r.refresh(ctx, r.Name, isFinal)
 }
 
-// finishResolve checks the image's architecture, sets found.ID and rewrites err for users.
-func (r *ImageResolver) finishResolve(image docker.Image, found ResolvedImage, fetched bool, err error) (docker.Image, ResolvedImage, error) {
-	if err == nil && isUnsupportedArch(image.Architecture) {
-		err = fmt.Errorf("image %s is built for %s, but the architecture of node %s is %s", r.Name, image.Architecture, r.Node, runtime.GOARCH)
-	} else if err != nil && !errors.Is(err, context.Canceled) {
-		err = r.explainError(err, fetched)
+// refresh pulls reference unless the registry has the node's version. isFinal reports whether to return an error of that
+// quick check. Otherwise the pull decides, which waits longer.
+func (r *ImageResolver) refresh(ctx context.Context, reference string, isFinal func(error) bool) error {
+	if r.Client.Version().Kind == "podman" { // Podman's API lacks the check
+		return r.pull(ctx, reference)
 	}
-	found.ID = image.ID
-	return image, found, err
-}
-
-// ResolvePeerImage returns the image that another rank resolved. If the registry has dropped that
-// image, ResolvePeerImage pulls r.Name again and increments Lookups, so that the other ranks switch
-// to the new image. If no registry ever had the image, each node uses its local image.
-func (r *ImageResolver) ResolvePeerImage(ctx context.Context, other ResolvedImage) (docker.Image, ResolvedImage, error) {
-	defer r.SetWaitReason("")
-	retry := r.Retry
-	if other.Lookups == 0 { // the registry may not exist, so do not wait for it
-		retry = func(_ context.Context, attempt func() error) error { return attempt() }
+	auth := r.authHeader(ctx, reference)
+	checkCtx, cancel := context.WithTimeout(ctx, registryCheckTimeout)
+	defer cancel()
+	isCurrent, err := r.Client.IsImageUpToDate(checkCtx, reference, auth)
+	if err != nil && checkCtx.Err() != nil {
+		err = starterror.Wrap(starterror.Registry, true, fmt.Errorf("no response within %s", registryCheckTimeout))
 	}
-	image, _, err := r.ensureImage(ctx, other.Reference, retry)
+	if isCurrent || err != nil && isFinal(err) {
+		return err
+	}
 	if err == nil {
-		return r.finishResolve(image, ResolvedImage{Reference: other.Reference, Lookups: other.Lookups}, true, nil)
-	}
-	_, kind, _ := r.errorContext().ExplainPullError(err)
-	unreachable := starterror.Classify(err) == starterror.Class{Source: starterror.Registry, Transient: true}
-	if kind != PullErrorNotFound && (other.Lookups > 0 || !unreachable) {
-		return r.finishResolve(image, ResolvedImage{}, true, err)
+		r.LogNotice("pulling image " + reference + ", because the registry has a newer version")
 	}
 	r.reportPullProgress(docker.PullProgress{})
-	if err = r.pull(ctx, r.Name); err == nil || other.Lookups > 0 {
-		if err == nil {
-			image, _, err = r.ensureImage(ctx, r.Name, retry)
+	return r.pull(ctx, reference)
+}
+
+// originOf returns a reference with a digest under which a registry may have the image, or "" for a local build.
+func originOf(image docker.Image) string {
+	for _, reference := range image.RepoDigests {
+		if !strings.HasPrefix(reference, "localhost/") { // Podman's prefix for local builds
+			return reference
 		}
-		return r.finishResolve(image, ResolvedImage{Reference: repoDigest(image, r.Name), Lookups: other.Lookups + 1}, true, err)
 	}
-	r.LogNotice("the ranks have different local images named " + r.Name + ", and no registry has the image, so node " + r.Node + " uses its local image")
-	image, _, err = r.ensureImage(ctx, r.Name, retry)
-	return r.finishResolve(image, ResolvedImage{NodeLocal: true}, true, err)
+	return ""
 }
 
 // repoDigest returns the name@digest reference by which other nodes can pull the image, or "" if
 // the image did not come from that repository.
 func repoDigest(image docker.Image, name string) string {
-	name = docker.RepositoryName(name)
+	name = taskconventions.ImageRepository(name)
 	for _, d := range image.RepoDigests {
-		if at := docker.RepositoryName(d); at == name || strings.HasSuffix(at, "/"+name) { // Podman adds the prefix docker.io/library
+		if at := taskconventions.ImageRepository(d); at == name || strings.HasSuffix(at, "/"+name) { // Podman adds docker.io/library
 			return d
 		}
 	}
@@ -118,9 +188,9 @@ func repoDigest(image docker.Image, name string) string {
 
 // ensureImage returns the image for reference, pulling the image if needed, and pins the image
 // against pruning.
-func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry func(context.Context, func() error) error) (image docker.Image, fetched bool, err error) {
-	err = retry(ctx, func() (err error) {
-		if image, err = r.Client.InspectImage(ctx, reference); docker.IsNotFound(err) {
+func (r *ImageResolver) ensureImage(ctx context.Context, reference string, mustPull bool) (image docker.Image, fetched bool, err error) {
+	err = r.Retry(ctx, func() (err error) {
+		if image, err = r.Client.InspectImage(ctx, reference); docker.IsNotFound(err) || mustPull {
 			if !fetched {
 				fetched = true
 				r.LogNotice("pulling image " + reference)
@@ -141,42 +211,20 @@ func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry
 	return image, fetched, err
 }
 
-// refreshMutableTag pulls r.Name if the registry has a newer image, and reports whether the local
-// image is now confirmed as current. A failure is not fatal: the local image is usable and may have
-// been built locally.
-func (r *ImageResolver) refreshMutableTag(ctx context.Context) bool {
-	if r.registryAuth == "" {
-		r.registryAuth = LookupRegistryAuth(ctx, r.Name, r.LogNotice)
-	}
-	checkCtx, cancel := context.WithTimeout(ctx, tagCheckTimeout)
-	defer cancel()
-	newest, err := r.Client.IsImageUpToDate(checkCtx, r.Name, r.registryAuth)
-	if err != nil || newest {
-		return err == nil
-	}
-	r.LogNotice("pulling image " + r.Name + ", because the registry has a newer version")
-	r.reportPullProgress(docker.PullProgress{})
-	if err := r.pull(ctx, r.Name); err != nil {
-		r.LogNotice("using the node's older copy of the image: " + r.explainError(err, true).Error())
-		return false
-	}
-	return true
-}
-
-// LookupRegistryAuth returns the node's credentials for the image's registry, or "" if there are
-// none. If the lookup fails, the reason is passed to note.
-func LookupRegistryAuth(ctx context.Context, image string, note func(string)) string {
-	login, err := docker.RegistryAuthHeader(ctx, docker.RegistryHost(image), docker.AuthFilePaths(os.Getenv, os.Geteuid()))
-	if err != nil {
-		note("pulling without registry credentials: " + err.Error())
-	}
-	return login
+func (r *ImageResolver) authHeader(ctx context.Context, reference string) string {
+	header := r.Access.FindLogin(ctx, reference, r.LogNotice).Header(docker.RegistryHost(reference))
+	r.hasLogin = header != ""
+	return header
 }
 
 // pull pulls an image, pruning unused images that llmos pulled if disk space is needed.
 func (r *ImageResolver) pull(ctx context.Context, reference string) error {
-	if r.registryAuth == "" {
-		r.registryAuth = LookupRegistryAuth(ctx, r.Name, r.LogNotice)
+	auth := r.authHeader(ctx, reference)
+	// Docker takes a manifest that it has cached for any repository, so a successful pull proves no access.
+	if r.Access.IsRestricted && r.Client.Version().Kind != "podman" {
+		if err := r.checkAccess(ctx, reference, auth); err != nil {
+			return err
+		}
 	}
 	done := r.Store.trackPull(ctx, r.Client, reference)
 	pruner := r.Store.NewPruner(ctx, r.Client)
@@ -189,14 +237,20 @@ func (r *ImageResolver) pull(ctx context.Context, reference string) error {
 			pruner.PruneUntilFree(ctx, unpackedSizeFactor*(p.Total-p.Done))
 		}
 	}
-	err := r.Client.Pull(ctx, reference, r.registryAuth, onProgress)
+	err := r.Client.Pull(ctx, reference, auth, onProgress)
 	if err != nil && strings.Contains(err.Error(), "no space left on device") && pruner.PruneUntilFree(ctx, PruneAll) > 0 {
-		err = r.Client.Pull(ctx, reference, r.registryAuth, onProgress)
+		err = r.Client.Pull(ctx, reference, auth, onProgress)
 	}
 	if err == nil {
 		done(ctx)
 	}
 	return err
+}
+
+func (r *ImageResolver) checkAccess(ctx context.Context, reference, auth string) error {
+	ctx, watchdog := docker.NewPullWatchdog(ctx, docker.PullStallTimeout)
+	_, err := r.Client.RegistryDigest(ctx, reference, auth)
+	return watchdog.Finish(err)
 }
 
 // reportPullProgress publishes the pull progress as the task's wait reason.
@@ -212,14 +266,18 @@ func (r *ImageResolver) reportPullProgress(p docker.PullProgress) {
 }
 
 func (r *ImageResolver) errorContext() ErrorContext {
-	return ErrorContext{Image: r.Name, Registry: docker.RegistryHost(r.Name), Node: r.Node, HasAuth: r.registryAuth != ""}
+	image := cmp.Or(r.Pinned.Reference, r.Name)
+	return ErrorContext{Image: image, Registry: docker.RegistryHost(r.Name), Node: r.Node, Queue: r.Access.Queue, HasAuth: r.hasLogin}
 }
 
 // explainError rewrites a runtime error for users. The fetched argument means that a pull was
 // attempted.
 func (r *ImageResolver) explainError(err error, fetched bool) error {
+	if errors.Is(err, context.Canceled) {
+		return err
+	}
 	v, a := starterror.Classify(err), r.errorContext()
-	if message, _, ok := a.ExplainPullError(err); ok && fetched {
+	if message, ok := a.ExplainPullError(err); ok && fetched {
 		r.LogNotice("container runtime error: " + err.Error())
 		return rewordError(message, err)
 	}

@@ -2,18 +2,21 @@ package container
 
 import (
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"llmos/agent/exec/docker"
+	"llmos/proto/registryauth"
 )
 
 // fakeRuntime is a fake container runtime with a set of local images and a set of images in its
@@ -21,6 +24,8 @@ import (
 type fakeRuntime struct {
 	here, there map[string]string // local and registry images: ID by reference
 	room        int               // maximum number of local images, or 0 for no limit
+	isDown      bool              // the registry refuses connections
+	password    string            // of the registry; empty if the images are public
 }
 
 // handleRequest responds to API requests as Docker 20.10 does.
@@ -31,7 +36,18 @@ func (p *fakeRuntime) handleRequest(w http.ResponseWriter, r *http.Request) {
 	}
 	_, path, _ := strings.Cut(r.URL.Path, "/v1.41")
 	reference := strings.TrimSuffix(strings.TrimPrefix(path, "/images/"), "/json")
+	login, _ := base64.URLEncoding.DecodeString(r.Header.Get("X-Registry-Auth"))
+	checked, isCheck := strings.CutPrefix(reference, "/distribution/")
+	needsRegistry := isCheck || path == "/images/create"
 	switch {
+	case needsRegistry && p.isDown:
+		refuse(http.StatusInternalServerError, "dial tcp: connect: connection refused")
+	case needsRegistry && !strings.Contains(string(login), p.password):
+		refuse(http.StatusInternalServerError, "unauthorized: authentication required")
+	case isCheck && p.there[checked] == "":
+		refuse(http.StatusNotFound, "manifest unknown")
+	case isCheck:
+		_, _ = fmt.Fprintf(w, `{"Descriptor": {"Digest": %q}}`, p.there[checked])
 	case r.URL.Path == "/version":
 		_, _ = io.WriteString(w, `{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}`)
 	case path == "/info":
@@ -62,7 +78,7 @@ func (p *fakeRuntime) handleRequest(w http.ResponseWriter, r *http.Request) {
 
 func (p *fakeRuntime) handleImageInspect(w io.Writer, refuse func(int, string), reference string) {
 	for name, id := range p.here {
-		if name == reference || id == reference {
+		if name == reference || id == reference || p.there[reference] == id && strings.Contains(reference, "@") {
 			image := docker.Image{ID: id}
 			if strings.Contains(name, "@") {
 				image.RepoDigests = []string{name}
@@ -102,32 +118,80 @@ func newTestImageResolver(t *testing.T, p *fakeRuntime) *ImageResolver {
 	return f
 }
 
-// TestNodeUsesImageDigestPinnedByAnotherRank checks how a node obtains the exact image that another
-// rank has already resolved.
-func TestNodeUsesImageDigestPinnedByAnotherRank(t *testing.T) {
+// describeResolve returns the ID and the reference of the resolver's image, or the error.
+func describeResolve(t *testing.T, r *ImageResolver) string {
+	_, found, err := r.Resolve(t.Context())
+	if err != nil {
+		return err.Error()
+	}
+	return strings.TrimSpace(found.ID + " " + found.Reference)
+}
+
+func TestNodeRunsPinnedImageOrElseTheCurrentOne(t *testing.T) {
+	moved := map[string]string{"team/train:1": "three", "team/train@three": "three", "team/train@two": "two", "team/train@one": "one"}
+	pinned := ResolvedImage{ID: "two", Reference: "team/train@two"}
 	for _, c := range []struct {
-		name    string
-		there   map[string]string
-		lookups int
-		want    string
+		name   string
+		there  map[string]string
+		pinned ResolvedImage
+		want   string
 	}{
-		{"its registry has it", map[string]string{"team/train@two": "two"}, 1, "{two team/train@two 1 false}"},
-		{"it was dropped, and the tag leads elsewhere", map[string]string{"team/train:1": "three", "team/train@three": "three"}, 1, "{three team/train@three 2 false}"},
-		{"a node's old one was dropped", map[string]string{"team/train:1": "three", "team/train@three": "three"}, 0, "{three team/train@three 1 false}"},
-		{"no registry ever had it", nil, 0, "{one  0 true}"},
-		{"it was dropped, and the tag with it", nil, 1, "image team/train:1 was not found in registry docker.io (check the image name and tag)"},
+		{"the tag has moved", moved, ResolvedImage{}, "three team/train@three"},
+		{"the tag has moved since the pin", moved, pinned, "two team/train@two"},
+		{"the pinned image was deleted", nil, pinned,
+			"image team/train@two was not found in registry docker.io (check the image name and tag)"},
+		{"the node has loaded the pinned image", nil, ResolvedImage{ID: "one", Reference: "team/train@x"}, "one team/train@x"},
+		{"the node has a build that was not pushed", map[string]string{"team/train:1": "three"}, ResolvedImage{}, "one"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			f := newTestImageResolver(t, &fakeRuntime{here: map[string]string{"team/train:1": "one"}, there: c.there})
-			_, found, err := f.ResolvePeerImage(t.Context(), ResolvedImage{ID: "two", Reference: "team/train@two", Lookups: c.lookups})
-			got := fmt.Sprint(found)
-			if err != nil {
-				got = err.Error()
-			}
-			if got != c.want {
+			r := newTestImageResolver(t, &fakeRuntime{here: map[string]string{"team/train:1": "one"}, there: c.there})
+			r.Pinned = c.pinned
+			if got := describeResolve(t, r); got != c.want {
 				t.Errorf("Resolve() = %s, want %s", got, c.want)
 			}
 		})
+	}
+}
+
+func TestCachedImageAndLoginOfNodeGiveMembersNoAccess(t *testing.T) {
+	p := &fakeRuntime{here: map[string]string{}, there: map[string]string{"team/train:1": "one", "team/train@one": "one"}}
+	p.password = "sesame"
+	base := newTestImageResolver(t, p)
+	logins := registryauth.File{Auths: map[string]registryauth.Entry{"docker.io": {Auth: []byte("a:sesame")}}}
+	t.Setenv("DOCKER_CONFIG", t.TempDir())
+	if err := os.WriteFile(filepath.Join(os.Getenv("DOCKER_CONFIG"), "config.json"), logins.Encode(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	operator := RegistryAccess{Queue: "b"}
+	owner := RegistryAccess{Queue: "a", IsRestricted: true, Logins: logins}
+	revoked := RegistryAccess{Queue: "a", IsRestricted: true}
+	other := RegistryAccess{Queue: "b", IsRestricted: true}
+	const allowed, denied = "one team/train@one", "registry docker.io requires authentication"
+	for i, step := range []struct {
+		access      RegistryAccess
+		image, want string
+		isDown      bool
+	}{
+		{other, "team/train:1", denied, false},
+		{operator, "team/train:1", allowed, false},
+		{owner, "team/train:1", "registry docker.io is unreachable", true},
+		{owner, "team/train:1", allowed, false},
+		{other, "team/train:1", denied, false},
+		{other, "team/train@one", denied, false},
+		{other, "one", denied, false},
+		{other, "team/train:1", "registry docker.io is unreachable", true},
+		{owner, "team/train:1", allowed, true},
+		{operator, "team/train:1", allowed, true},
+		{revoked, "team/train:1", denied, false},
+	} {
+		r := *base
+		r.Access = step.access
+		r.Name = step.image
+		p.isDown = step.isDown
+		if got := describeResolve(t, &r); !strings.HasPrefix(got, step.want) {
+			t.Errorf("step %d: Resolve() = %s, want %s", i, got, step.want)
+		}
+		r.Close()
 	}
 }
 
@@ -136,8 +200,8 @@ func TestNodeUsesImageDigestPinnedByAnotherRank(t *testing.T) {
 func TestFullDiskEvictsOnlyImagesPulledByLlmos(t *testing.T) {
 	p := &fakeRuntime{here: map[string]string{"mine:1": "mine"}, there: map[string]string{"team/train:1": "one", "team/train:2": "two"}, room: 2}
 	f := newTestImageResolver(t, p)
-	if _, found, err := f.Resolve(t.Context()); err != nil || found.ID != "one" || found.Lookups != 1 {
-		t.Fatalf("Resolve() = %v, %v; want image \"one\" after 1 lookup", found, err)
+	if _, found, err := f.Resolve(t.Context()); err != nil || found.ID != "one" {
+		t.Fatalf("Resolve() = %v, %v; want image \"one\"", found, err)
 	}
 	next := *f
 	next.Name, next.pin = "team/train:2", nil

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"io/fs"
 	"math"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/docker"
+	"llmos/proto/taskconventions"
 )
 
 // Pruning starts when free space on the runtime's file system falls below minFreePercent, and
@@ -92,6 +94,23 @@ func (s ImageStore) trackPull(ctx context.Context, e *docker.Client, reference s
 func (s ImageStore) hasRecord(id string) bool {
 	_, err := os.Stat(s.recordPath(id))
 	return err == nil
+}
+
+// accessDir returns the directory with a file for each queue that the registry has let pull an image.
+func (s ImageStore) accessDir(id string) string {
+	return filepath.Join(s.Dir+"-access", strings.TrimPrefix(id, "sha256:"))
+}
+
+// recordAccess ignores errors. Without the record, the queue's jobs wait during an outage of the registry.
+func (s ImageStore) recordAccess(id, queue string) {
+	if s.Dir != "" && os.MkdirAll(s.accessDir(id), 0o700) == nil {
+		_ = os.WriteFile(filepath.Join(s.accessDir(id), url.PathEscape(queue)), nil, 0o600)
+	}
+}
+
+func (s ImageStore) hasAccess(id, queue string) bool {
+	info, err := os.Stat(filepath.Join(s.accessDir(id), url.PathEscape(queue)))
+	return s.Dir != "" && err == nil && info.Mode().IsRegular()
 }
 
 func (s ImageStore) readRecord(path string) (k imageRecord) {
@@ -199,13 +218,14 @@ func (p ImagePruner) removeIfUnused(ctx context.Context, path string) bool {
 			return false
 		}
 	}
+	_ = os.RemoveAll(p.store.accessDir(k.ID)) // a leftover record stays true
 	return os.Remove(path) == nil
 }
 
 // ownsTag reports whether llmos pulled the image under tag.
 func (r imageRecord) ownsTag(tag string) bool {
 	return slices.ContainsFunc(r.Names, func(name string) bool {
-		if docker.RepositoryName(name) == name {
+		if taskconventions.ImageRepository(name) == name {
 			name += ":latest"
 		}
 		return tag == name || strings.HasSuffix(tag, "/"+name) // Podman adds the prefix docker.io/library

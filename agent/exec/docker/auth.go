@@ -3,8 +3,6 @@ package docker
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"io"
 	"os"
@@ -12,11 +10,12 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/docker/docker-credential-helpers/client"
 	"github.com/docker/docker-credential-helpers/credentials"
+
+	"llmos/proto/registryauth"
 )
 
 // This file looks up the registry credentials that docker login or podman login stored on the node,
@@ -59,92 +58,49 @@ func AuthFilePaths(getenv func(string) string, uid int) (files []string) {
 	return files
 }
 
-// RegistryAuthHeader returns the first credentials for registry in files, encoded for the
-// X-Registry-Auth header. The result is "" if there are no credentials. Unreadable files are
+// FindLogin returns the first credentials for registry in files, or the zero value. Unreadable files are
 // skipped. A malformed file or a failed credential helper causes an error.
-func RegistryAuthHeader(ctx context.Context, registry string, files []string) (string, error) {
+func FindLogin(ctx context.Context, registry string, files []string) (registryauth.Login, error) {
 	ctx, cancel := context.WithTimeout(ctx, credentialHelperTimeout)
 	defer cancel()
-	for _, file := range files {
-		text, err := os.ReadFile(file)
+	for _, name := range files {
+		text, err := os.ReadFile(name)
 		if err != nil {
 			continue // most of the files do not exist
 		}
-		var kept authFile
-		if err := json.Unmarshal(text, &kept); err != nil {
-			return "", fmt.Errorf("cannot parse the registry credentials in %s: %w", file, err)
-		}
-		found, err := kept.lookupCredentials(ctx, registry)
+		file, err := registryauth.Parse(text)
 		if err != nil {
-			return "", fmt.Errorf("cannot look up the credentials for registry %s in %s: %w", registry, file, err)
+			return registryauth.Login{}, fmt.Errorf("cannot parse the registry credentials in %s: %w", name, err)
 		}
-		if found != (registryCredentials{}) {
-			found.Server = registryAddress(registry)
-			text, _ := json.Marshal(found) // marshaling strings cannot fail
-			return base64.URLEncoding.EncodeToString(text), nil
+		login, err := askHelper(ctx, file, registry)
+		if err != nil {
+			return registryauth.Login{}, fmt.Errorf("cannot look up the credentials for registry %s in %s: %w", registry, name, err)
+		}
+		if login = cmp.Or(login, file.Find(registry)); login != (registryauth.Login{}) {
+			return login, nil
 		}
 	}
-	return "", nil
+	return registryauth.Login{}, nil
 }
 
-// registryCredentials is the JSON payload of the X-Registry-Auth header.
-type registryCredentials struct {
-	Username string `json:"username,omitempty"`
-	Password string `json:"password,omitempty"`
-	Token    string `json:"identitytoken,omitempty"`
-	Server   string `json:"serveraddress,omitempty"`
-}
-
-// authFile is the content of a credentials file. Docker and Podman use the same format.
-type authFile struct {
-	Auths map[string]struct {
-		registryCredentials
-		Auth string // "username:password" in base64
+// askHelper returns the credentials from the helper that a file names for registry, or the zero value.
+func askHelper(ctx context.Context, file registryauth.File, registry string) (registryauth.Login, error) {
+	helper := cmp.Or(file.Helpers[registry], file.Helpers[registryauth.Address(registry)], file.Helper)
+	if helper == "" {
+		return registryauth.Login{}, nil
 	}
-	Helper  string            `json:"credsStore"`
-	Helpers map[string]string `json:"credHelpers"` // registry -> credential helper
-}
-
-// dockerHub is the default registry. dockerHubAddress is the key under which docker login stores
-// the credentials for Docker Hub.
-const dockerHub, dockerHubAddress = "docker.io", "https://index.docker.io/v1/"
-
-func registryAddress(registry string) string {
-	if registry == dockerHub {
-		return dockerHubAddress
+	found, err := client.Get(func(args ...string) client.Program {
+		return credentialHelper{exec.CommandContext(ctx, "docker-credential-"+helper, args...)}
+	}, registryauth.Address(registry))
+	switch {
+	case credentials.IsErrCredentialsNotFound(err):
+		return registryauth.Login{}, nil
+	case err != nil:
+		return registryauth.Login{}, err
+	case found.Username == "<token>":
+		return registryauth.Login{Token: found.Secret}, nil
 	}
-	return registry
-}
-
-// lookupCredentials returns the credentials for registry, or the zero value if there are none. A
-// credential helper takes precedence over the entries in the file.
-func (f authFile) lookupCredentials(ctx context.Context, registry string) (registryCredentials, error) {
-	if helper := cmp.Or(f.Helpers[registry], f.Helpers[registryAddress(registry)], f.Helper); helper != "" {
-		found, err := client.Get(func(args ...string) client.Program {
-			return credentialHelper{exec.CommandContext(ctx, "docker-credential-"+helper, args...)}
-		}, registryAddress(registry))
-		switch {
-		case credentials.IsErrCredentialsNotFound(err):
-		case err != nil:
-			return registryCredentials{}, err
-		case found.Username == "<token>":
-			return registryCredentials{Token: found.Secret}, nil
-		default:
-			return registryCredentials{Username: found.Username, Password: found.Secret}, nil
-		}
-	}
-	for at, entry := range f.Auths { // order is irrelevant, assuming one entry per registry
-		host, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(at, "https://"), "http://"), "/")
-		if at != registryAddress(registry) && host != registry {
-			continue
-		}
-		packed, err := base64.StdEncoding.DecodeString(entry.Auth)
-		if name, password, ok := strings.Cut(string(packed), ":"); ok {
-			entry.Username, entry.Password = name, strings.TrimRight(password, "\x00")
-		}
-		return entry.registryCredentials, err
-	}
-	return registryCredentials{}, nil
+	return registryauth.Login{Username: found.Username, Password: found.Secret}, nil
 }
 
 // credentialHelper adapts an exec.Cmd to client.Program, so that a context can cancel the helper.

@@ -29,9 +29,9 @@ func encodeBasicAuth(user, password string) string {
 	return `{"auth":"` + base64.StdEncoding.EncodeToString([]byte(user+":"+password)) + `"}`
 }
 
-// TestRegistryAuthHeaderFindsStoredCredentials covers Docker's and Podman's auth files, a
+// TestFindLoginReturnsStoredCredentials covers Docker's and Podman's auth files, a
 // credential helper, and the legacy address under which Docker Hub credentials are stored.
-func TestRegistryAuthHeaderFindsStoredCredentials(t *testing.T) {
+func TestFindLoginReturnsStoredCredentials(t *testing.T) {
 	env := newHomeWithFiles(t, map[string]string{
 		".docker/config.json": `{"auths":{"127.0.0.1:5056":` + encodeBasicAuth("ann", "one") + `,"https://index.docker.io/v1/":` + encodeBasicAuth("ben", "two") +
 			`},"credHelpers":{"helped.example":"llmos-test"}}`,
@@ -46,17 +46,19 @@ func TestRegistryAuthHeaderFindsStoredCredentials(t *testing.T) {
 		"helped.example": `"password":"four"`,
 		"other.example":  "",
 	} {
-		got, err := RegistryAuthHeader(t.Context(), registry, AuthFilePaths(env, 54321))
+		login, err := FindLogin(t.Context(), registry, AuthFilePaths(env, 54321))
+		got := login.Header(registry)
 		text, derr := base64.URLEncoding.DecodeString(got)
 		if err != nil || derr != nil || !strings.Contains(string(text), want) || want == "" && got != "" {
-			t.Errorf("RegistryAuthHeader(%s) decodes to %s (errors %v, %v), want it to contain %q", registry, text, err, derr, want)
+			t.Errorf("the header for %s decodes to %s (errors %v, %v), want it to contain %q", registry, text, err, derr, want)
 		}
 	}
 }
 
 func TestMalformedAuthFileIsNamedInError(t *testing.T) {
 	env := newHomeWithFiles(t, map[string]string{".docker/config.json": `{"auths":`})
-	if _, err := RegistryAuthHeader(t.Context(), "docker.io", AuthFilePaths(env, 54321)); err == nil || !strings.Contains(err.Error(), ".docker/config.json") {
-		t.Errorf("RegistryAuthHeader() returned %v, want an error that names .docker/config.json", err)
+	_, err := FindLogin(t.Context(), "docker.io", AuthFilePaths(env, 54321))
+	if err == nil || !strings.Contains(err.Error(), ".docker/config.json") {
+		t.Errorf("FindLogin() returned %v, want an error that names .docker/config.json", err)
 	}
 }

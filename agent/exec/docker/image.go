@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/url"
-	"strings"
 )
 
 // Image holds an image's names and the default settings for the image's containers.
@@ -60,13 +59,4 @@ func (c *Client) RemoveImage(ctx context.Context, reference string) error {
 		return nil
 	}
 	return err
-}
-
-// RepositoryName returns an image reference without the tag and digest.
-func RepositoryName(reference string) string {
-	name, _, _ := strings.Cut(reference, "@")
-	if at := strings.LastIndexByte(name, ':'); at > strings.LastIndexByte(name, '/') {
-		name = name[:at]
-	}
-	return name
 }

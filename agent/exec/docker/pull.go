@@ -28,21 +28,28 @@ func IsMutableTag(reference string) bool {
 	return !strings.Contains(reference, "@") && (!tagged || tag == "latest")
 }
 
-// IsImageUpToDate reports whether the local image has the digest that the registry currently lists
-// for reference. Podman does not support this query.
-func (c *Client) IsImageUpToDate(ctx context.Context, reference, auth string) (bool, error) {
+// RegistryDigest reads the manifest of reference from its registry, and returns the digest. Podman does not support this query.
+func (c *Client) RegistryDigest(ctx context.Context, reference, auth string) (string, error) {
 	resp, err := c.sendWithAuth(ctx, auth, http.MethodGet, "/distribution/"+reference+"/json", nil)
 	if err != nil {
-		return false, err
+		return "", err
 	}
 	defer resp.Close()
 	var remote struct{ Descriptor struct{ Digest string } }
 	if err := json.NewDecoder(io.LimitReader(resp, maxResponseBytes)).Decode(&remote); err != nil {
-		return false, markUnreachable(err)
+		return "", markUnreachable(err)
 	}
-	var local struct{ RepoDigests []string }
-	err = c.get(ctx, "/images/"+reference+"/json", nil, &local)
-	return slices.ContainsFunc(local.RepoDigests, func(d string) bool { return strings.HasSuffix(d, "@"+remote.Descriptor.Digest) }), err
+	return remote.Descriptor.Digest, nil
+}
+
+// IsImageUpToDate reports whether the local image has the RegistryDigest of reference.
+func (c *Client) IsImageUpToDate(ctx context.Context, reference, auth string) (bool, error) {
+	digest, err := c.RegistryDigest(ctx, reference, auth)
+	if err != nil {
+		return false, err
+	}
+	local, err := c.InspectImage(ctx, reference)
+	return slices.ContainsFunc(local.RepoDigests, func(d string) bool { return strings.HasSuffix(d, "@"+digest) }), err
 }
 
 // PullProgress is the download progress of an image pull.

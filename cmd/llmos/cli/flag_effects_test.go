@@ -30,6 +30,7 @@ var flagModes = []string{
 	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
 	"stop done", "stop --stray", "stop --label study=lr", "update done --priority low", "signal done USR1", "give done bob",
 	"key create", "key rm web", "secret set /token", "secret rm /token", "secret set token", "secret rm token",
+	"secret login r.example --username ada",
 	"notify add team https://example.com/hook", "notify add team --url-file run.log", "notify rm team", "notify test team",
 	"notify allow https://example.com", "notify smtp localhost:25", "notify smtp --remove",
 	"data push run.log file", "data push . dir", "data push --from https://example.com/f file", "data push --from hf://org/model file", "data adopt 616263646566 file",
@@ -177,6 +178,10 @@ func (r *commandRunner) runCommand(t *testing.T, args []string) (o commandResult
 	t.Setenv("HOME", dir)
 	env := map[string]string{"LLMOS_CLIENT_DIR": clientDir, "VIRTUAL_ENV": "/venv", "PATH": "/venv/bin"}
 	a.Getwd, a.LookupEnv = os.Getwd, func(name string) (string, bool) { return env[name], env[name] != "" }
+	a.In = strings.NewReader("")
+	if slices.Contains(args, "r.example") {
+		a.In = strings.NewReader("password")
+	}
 	_, port, _ := strings.Cut(s.Addr, ":")
 	args = slices.Clone(args)
 	for i := range args {

@@ -97,6 +97,7 @@ stub: data adopt 616263646566 file
 checkpoints box -o json
 secret
 secret set /token <queues.yaml
+secret login r.example --username ada <queues.yaml
 secret ls
 secret rm /token
 notify

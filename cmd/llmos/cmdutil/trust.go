@@ -14,18 +14,23 @@ const TrustQueueUsage = "run the jobs of `QUEUE` and its child queues even if th
 
 // ParseTrustedQueues validates the values of --trust-queue. A value can list several queues, separated by commas.
 func ParseTrustedQueues(values []string) ([]string, error) {
+	return ParseQueues("--trust-queue", values)
+}
+
+// ParseQueues is like ParseTrustedQueues for any flag.
+func ParseQueues(flag string, values []string) ([]string, error) {
 	var queues []string
 	for _, value := range values {
 		for queue := range strings.SplitSeq(value, ",") {
 			if queue != "/" && !jobspec.IsValidQueueName(queue) {
-				return nil, InvalidInputf("invalid queue name %q", queue).At("--trust-queue", 0).
+				return nil, InvalidInputf("invalid queue name %q", queue).At(flag, 0).
 					Hint("use a name such as vision, or / for all queues")
 			}
 			queues = append(queues, queue)
 		}
 	}
 	if len(queues) > limits.Queues {
-		return nil, InvalidInputf("%d queues are specified; the limit is %d", len(queues), limits.Queues).At("--trust-queue", 0)
+		return nil, InvalidInputf("%d queues are specified; the limit is %d", len(queues), limits.Queues).At(flag, 0)
 	}
 	slices.Sort(queues)
 	return slices.Compact(queues), nil

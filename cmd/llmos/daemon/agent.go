@@ -39,7 +39,9 @@ type agentFlags struct {
 	taskEnv        []string
 	taskMounts     []string
 	noLandlock     bool
+	noImageSandbox bool
 	trustedQueues  []string
+	registryQueues []string
 	runtimeSocket  string
 	portRange      string
 	cpu            string
@@ -145,7 +147,10 @@ func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	f.StringArrayVar(&a.taskMounts, "task-mount", nil, "mount a host file or directory read-only into all containers on this node, given as `SOURCE[:TARGET]` (repeatable)")
 	f.StringVar(&a.runtimeSocket, "engine", "", "path to the container runtime's `SOCKET` (default: detect Docker or Podman)")
 	f.BoolVar(&a.noLandlock, "no-landlock", false, "disable the Landlock sandbox, so that tasks can mount filesystems and only Unix file permissions isolate tasks from each other")
+	f.BoolVar(&a.noImageSandbox, "no-image-sandbox", false, "run all images with the container runtime, instead of the agent's own sandbox")
 	f.StringArrayVar(&a.trustedQueues, "trust-queue", nil, cmdutil.TrustQueueUsage)
+	f.StringArrayVar(&a.registryQueues, "registry-queue", nil,
+		"let the members of `QUEUE` and its child queues use the node's registry logins and images; / means all queues (repeatable)")
 	f.StringVar(&a.portRange, "port-range", "20000-29999", "range of ports that the agent assigns to tasks, as `FIRST-LAST`")
 	f.StringVar(&a.cpu, "cpu", "", "number of CPU `CORES` that tasks can use on this node, such as 8 (default: all cores)")
 	f.StringVar(&a.memory, "memory", "", "let the tasks on this node use up to `SIZE` of memory in total, such as 64Gi (default: all memory minus a system reserve)")
@@ -169,6 +174,7 @@ func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	daemonconfig.BindEnv(f, "log-store", "LLMOS_LOG_STORE")
 	daemonconfig.BindEnv(f, "user", "LLMOS_TASK_USER")
 	daemonconfig.BindEnv(f, "trust-queue", "LLMOS_TRUST_QUEUE")
+	daemonconfig.BindEnv(f, "registry-queue", "LLMOS_REGISTRY_QUEUE")
 	daemonconfig.BindEnv(f, "link-limit", "LLMOS_LINK_LIMIT")
 	daemonconfig.BindEnv(f, "memory-dir", "LLMOS_MEMORY_DIR")
 	daemonconfig.BindEnv(f, "cache-dir", "LLMOS_CACHE_DIR")
@@ -262,6 +268,10 @@ func (c *Commands) agentConfig(ctx context.Context, o *agentFlags) (agent.Config
 	cfg.OverrunPolicy, cfg.AllowMIG, cfg.TaskNetwork = o.memoryOverrun, o.allowMIG, o.taskNetwork
 	cfg.Devices, cfg.TaskUser, cfg.Gossip, cfg.Version = o.devices, o.user, !o.noGossip, c.Version()
 	cfg.AllowDevices, cfg.NoLandlock, cfg.RuntimeSocket = o.allowedDevices, o.noLandlock, o.runtimeSocket
+	cfg.NoImageSandbox = o.noImageSandbox
+	if cfg.RegistryQueues, err = cmdutil.ParseQueues("--registry-queue", o.registryQueues); err != nil {
+		return cfg, err
+	}
 	cfg.TrustedQueues, err = cmdutil.ParseTrustedQueues(o.trustedQueues)
 	return cfg, err
 }

@@ -69,6 +69,7 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, o RerunOptio
 			return nil, err
 		}
 	}
+	usePinnedImages(job, spec)
 	if spec.DeadlineMs <= o.Now.UnixMilli() {
 		spec.DeadlineMs = 0 // the deadline has passed
 	}
@@ -76,6 +77,17 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, o RerunOptio
 		return nil, err
 	}
 	return spec, dropSettledDependencies(ctx, c, job, spec)
+}
+
+// usePinnedImages replaces the tags in spec with the digests that job has run.
+func usePinnedImages(job *pb.Job, spec *pb.JobSpec) {
+	for _, role := range subjobs.Roles(spec) {
+		for _, pinned := range job.Images {
+			if pinned.Name == role.Image && pinned.Image != nil {
+				role.Image = pinned.Image.Reference
+			}
+		}
+	}
 }
 
 // ContinueFrom makes spec, a result of BuildRerunSpec, start from the checkpoints of the job with
@@ -152,6 +164,7 @@ func adjustSpecForChildJob(ctx context.Context, c JobQuerier, job *pb.Job, spec 
 	}
 	if array := parent.GetJob().GetSpec().GetArray(); array != nil {
 		spec.Array = subsetArraySpec(array, indices.From([]int32{job.ArrayIndex}))
+		usePinnedImages(parent.Job, spec)
 		if spec.Resume != nil {
 			spec.Resume = proto.CloneOf(parent.Job.Spec.Resume)
 		}

@@ -2068,9 +2068,10 @@ type Explanation struct {
 	// Why the job's traffic between nodes may be slow or may hang, one sentence each.
 	NetworkWarnings []string `protobuf:"bytes,2801,rep,name=network_warnings,json=networkWarnings,proto3" json:"network_warnings,omitempty"`
 	// Other potential problems with the job, one sentence each.
-	Warnings      []string      `protobuf:"bytes,3050,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Rounds        *RoundsReport `protobuf:"bytes,3550,opt,name=rounds,proto3" json:"rounds,omitempty"`   // Set if the job trains across sites.
-	Blocker       *Blocker      `protobuf:"bytes,3800,opt,name=blocker,proto3" json:"blocker,omitempty"` // Set if the reason is one of those that BlockerKind lists.
+	Warnings      []string       `protobuf:"bytes,3050,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Rounds        *RoundsReport  `protobuf:"bytes,3550,opt,name=rounds,proto3" json:"rounds,omitempty"`   // Set if the job trains across sites.
+	Blocker       *Blocker       `protobuf:"bytes,3800,opt,name=blocker,proto3" json:"blocker,omitempty"` // Set if the reason is one of those that BlockerKind lists.
+	Images        []*PinnedImage `protobuf:"bytes,4200,rep,name=images,proto3" json:"images,omitempty"`   // The images that all tasks of the job run.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2241,6 +2242,13 @@ func (x *Explanation) GetRounds() *RoundsReport {
 func (x *Explanation) GetBlocker() *Blocker {
 	if x != nil {
 		return x.Blocker
+	}
+	return nil
+}
+
+func (x *Explanation) GetImages() []*PinnedImage {
+	if x != nil {
+		return x.Images
 	}
 	return nil
 }
@@ -8007,7 +8015,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04jobs\x18\x01 \x03(\v2\x15.llmos.v1.JobDeletionR\x04jobs\"F\n" +
 	"\x11ExplainJobRequest\x12\x1c\n" +
 	"\x06job_id\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x05jobId\x12\x13\n" +
-	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xb5\x06\n" +
+	"\x04logs\x18\xc0\f \x01(\bR\x04logs\"\xe5\x06\n" +
 	"\vExplanation\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12(\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x12.llmos.v1.JobStateR\x05state\x12\x16\n" +
@@ -8029,7 +8037,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x10network_warnings\x18\xf1\x15 \x03(\tR\x0fnetworkWarnings\x12\x1b\n" +
 	"\bwarnings\x18\xea\x17 \x03(\tR\bwarnings\x12/\n" +
 	"\x06rounds\x18\xde\x1b \x01(\v2\x16.llmos.v1.RoundsReportR\x06rounds\x12,\n" +
-	"\ablocker\x18\xd8\x1d \x01(\v2\x11.llmos.v1.BlockerR\ablocker\"K\n" +
+	"\ablocker\x18\xd8\x1d \x01(\v2\x11.llmos.v1.BlockerR\ablocker\x12.\n" +
+	"\x06images\x18\xe8  \x03(\v2\x15.llmos.v1.PinnedImageR\x06images\"K\n" +
 	"\aBlocker\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.llmos.v1.BlockerKindR\x04kind\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\"\xb2\x01\n" +
@@ -8749,97 +8758,98 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ReplicaStatus)(nil),                  // 114: llmos.v1.ReplicaStatus
 	(*JobDeletion)(nil),                    // 115: llmos.v1.JobDeletion
 	(*RoundsReport)(nil),                   // 116: llmos.v1.RoundsReport
-	(*Queue)(nil),                          // 117: llmos.v1.Queue
-	(*QuotaLimit)(nil),                     // 118: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                       // 119: llmos.v1.UsageDay
-	(*Reservation)(nil),                    // 120: llmos.v1.Reservation
-	(NetworkReach)(0),                      // 121: llmos.v1.NetworkReach
-	(*SchedulerConfig)(nil),                // 122: llmos.v1.SchedulerConfig
-	(*ContentSummary)(nil),                 // 123: llmos.v1.ContentSummary
-	(*HookFailure)(nil),                    // 124: llmos.v1.HookFailure
-	(*RemovalLoss)(nil),                    // 125: llmos.v1.RemovalLoss
-	(*JobStoreStatus)(nil),                 // 126: llmos.v1.JobStoreStatus
-	(*Checkpoint)(nil),                     // 127: llmos.v1.Checkpoint
-	(*JobChange)(nil),                      // 128: llmos.v1.JobChange
-	(MetricGoal)(0),                        // 129: llmos.v1.MetricGoal
-	(*Node)(nil),                           // 130: llmos.v1.Node
-	(*NodeAccount)(nil),                    // 131: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                     // 132: llmos.v1.NodeSample
-	(*PoolView)(nil),                       // 133: llmos.v1.PoolView
-	(*HookStatus)(nil),                     // 134: llmos.v1.HookStatus
-	(MemberRole)(0),                        // 135: llmos.v1.MemberRole
-	(AccessRole)(0),                        // 136: llmos.v1.AccessRole
-	(*NodePresets)(nil),                    // 137: llmos.v1.NodePresets
-	(*SignalJobRequest)(nil),               // 138: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),                // 139: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                      // 140: llmos.v1.ExecInput
-	(*ForwardInput)(nil),                   // 141: llmos.v1.ForwardInput
-	(*SetPoolRequest)(nil),                 // 142: llmos.v1.SetPoolRequest
-	(*RemovePoolRequest)(nil),              // 143: llmos.v1.RemovePoolRequest
-	(*ListPoolsRequest)(nil),               // 144: llmos.v1.ListPoolsRequest
-	(*ListTransfersRequest)(nil),           // 145: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),           // 146: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),             // 147: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),         // 148: llmos.v1.PublishArtifactRequest
-	(*ResolveInputRequest)(nil),            // 149: llmos.v1.ResolveInputRequest
-	(*InspectWorkdirRequest)(nil),          // 150: llmos.v1.InspectWorkdirRequest
-	(*CollectFilesRequest)(nil),            // 151: llmos.v1.CollectFilesRequest
-	(*SendContentInput)(nil),               // 152: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),             // 153: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),            // 154: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),          // 155: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),          // 156: llmos.v1.RemoveArtifactRequest
-	(*CreateVolumeRequest)(nil),            // 157: llmos.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),             // 158: llmos.v1.ListVolumesRequest
-	(*ResizeVolumeRequest)(nil),            // 159: llmos.v1.ResizeVolumeRequest
-	(*SaveVolumeRequest)(nil),              // 160: llmos.v1.SaveVolumeRequest
-	(*RecoverVolumeRequest)(nil),           // 161: llmos.v1.RecoverVolumeRequest
-	(*RemoveVolumeRequest)(nil),            // 162: llmos.v1.RemoveVolumeRequest
-	(*DivideGPURequest)(nil),               // 163: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),              // 164: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),                // 165: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),             // 166: llmos.v1.RunNodeHookRequest
-	(*ScaleServiceRequest)(nil),            // 167: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),         // 168: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),          // 169: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),         // 170: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),             // 171: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),           // 172: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),              // 173: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                       // 174: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                     // 175: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),                  // 176: llmos.v1.ForwardOutput
-	(*SetPoolResponse)(nil),                // 177: llmos.v1.SetPoolResponse
-	(*RemovePoolResponse)(nil),             // 178: llmos.v1.RemovePoolResponse
-	(*ListPoolsResponse)(nil),              // 179: llmos.v1.ListPoolsResponse
-	(*ListTransfersResponse)(nil),          // 180: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),          // 181: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),            // 182: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),        // 183: llmos.v1.PublishArtifactResponse
-	(*ResolveInputResponse)(nil),           // 184: llmos.v1.ResolveInputResponse
-	(*InspectWorkdirResponse)(nil),         // 185: llmos.v1.InspectWorkdirResponse
-	(*CollectFilesResponse)(nil),           // 186: llmos.v1.CollectFilesResponse
-	(*SendContentOutput)(nil),              // 187: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                    // 188: llmos.v1.ContentPart
-	(*FetchProgress)(nil),                  // 189: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),         // 190: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),         // 191: llmos.v1.RemoveArtifactResponse
-	(*VolumeView)(nil),                     // 192: llmos.v1.VolumeView
-	(*ListVolumesResponse)(nil),            // 193: llmos.v1.ListVolumesResponse
-	(*SaveVolumeResponse)(nil),             // 194: llmos.v1.SaveVolumeResponse
-	(*RecoverVolumeResponse)(nil),          // 195: llmos.v1.RecoverVolumeResponse
-	(*RemoveVolumeResponse)(nil),           // 196: llmos.v1.RemoveVolumeResponse
-	(*DivideGPUResponse)(nil),              // 197: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),             // 198: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),               // 199: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),            // 200: llmos.v1.RunNodeHookResponse
-	(*ScaleServiceResponse)(nil),           // 201: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),        // 202: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),         // 203: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),        // 204: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),                  // 205: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),          // 206: llmos.v1.ReportTrafficResponse
-	(*RenewResponse)(nil),                  // 207: llmos.v1.RenewResponse
+	(*PinnedImage)(nil),                    // 117: llmos.v1.PinnedImage
+	(*Queue)(nil),                          // 118: llmos.v1.Queue
+	(*QuotaLimit)(nil),                     // 119: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                       // 120: llmos.v1.UsageDay
+	(*Reservation)(nil),                    // 121: llmos.v1.Reservation
+	(NetworkReach)(0),                      // 122: llmos.v1.NetworkReach
+	(*SchedulerConfig)(nil),                // 123: llmos.v1.SchedulerConfig
+	(*ContentSummary)(nil),                 // 124: llmos.v1.ContentSummary
+	(*HookFailure)(nil),                    // 125: llmos.v1.HookFailure
+	(*RemovalLoss)(nil),                    // 126: llmos.v1.RemovalLoss
+	(*JobStoreStatus)(nil),                 // 127: llmos.v1.JobStoreStatus
+	(*Checkpoint)(nil),                     // 128: llmos.v1.Checkpoint
+	(*JobChange)(nil),                      // 129: llmos.v1.JobChange
+	(MetricGoal)(0),                        // 130: llmos.v1.MetricGoal
+	(*Node)(nil),                           // 131: llmos.v1.Node
+	(*NodeAccount)(nil),                    // 132: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                     // 133: llmos.v1.NodeSample
+	(*PoolView)(nil),                       // 134: llmos.v1.PoolView
+	(*HookStatus)(nil),                     // 135: llmos.v1.HookStatus
+	(MemberRole)(0),                        // 136: llmos.v1.MemberRole
+	(AccessRole)(0),                        // 137: llmos.v1.AccessRole
+	(*NodePresets)(nil),                    // 138: llmos.v1.NodePresets
+	(*SignalJobRequest)(nil),               // 139: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),                // 140: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                      // 141: llmos.v1.ExecInput
+	(*ForwardInput)(nil),                   // 142: llmos.v1.ForwardInput
+	(*SetPoolRequest)(nil),                 // 143: llmos.v1.SetPoolRequest
+	(*RemovePoolRequest)(nil),              // 144: llmos.v1.RemovePoolRequest
+	(*ListPoolsRequest)(nil),               // 145: llmos.v1.ListPoolsRequest
+	(*ListTransfersRequest)(nil),           // 146: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),           // 147: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),             // 148: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),         // 149: llmos.v1.PublishArtifactRequest
+	(*ResolveInputRequest)(nil),            // 150: llmos.v1.ResolveInputRequest
+	(*InspectWorkdirRequest)(nil),          // 151: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),            // 152: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),               // 153: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),             // 154: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),            // 155: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),          // 156: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),          // 157: llmos.v1.RemoveArtifactRequest
+	(*CreateVolumeRequest)(nil),            // 158: llmos.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),             // 159: llmos.v1.ListVolumesRequest
+	(*ResizeVolumeRequest)(nil),            // 160: llmos.v1.ResizeVolumeRequest
+	(*SaveVolumeRequest)(nil),              // 161: llmos.v1.SaveVolumeRequest
+	(*RecoverVolumeRequest)(nil),           // 162: llmos.v1.RecoverVolumeRequest
+	(*RemoveVolumeRequest)(nil),            // 163: llmos.v1.RemoveVolumeRequest
+	(*DivideGPURequest)(nil),               // 164: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),              // 165: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),                // 166: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),             // 167: llmos.v1.RunNodeHookRequest
+	(*ScaleServiceRequest)(nil),            // 168: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),         // 169: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),          // 170: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),         // 171: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),             // 172: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),           // 173: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),              // 174: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                       // 175: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                     // 176: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),                  // 177: llmos.v1.ForwardOutput
+	(*SetPoolResponse)(nil),                // 178: llmos.v1.SetPoolResponse
+	(*RemovePoolResponse)(nil),             // 179: llmos.v1.RemovePoolResponse
+	(*ListPoolsResponse)(nil),              // 180: llmos.v1.ListPoolsResponse
+	(*ListTransfersResponse)(nil),          // 181: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),          // 182: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),            // 183: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),        // 184: llmos.v1.PublishArtifactResponse
+	(*ResolveInputResponse)(nil),           // 185: llmos.v1.ResolveInputResponse
+	(*InspectWorkdirResponse)(nil),         // 186: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),           // 187: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),              // 188: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                    // 189: llmos.v1.ContentPart
+	(*FetchProgress)(nil),                  // 190: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),         // 191: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),         // 192: llmos.v1.RemoveArtifactResponse
+	(*VolumeView)(nil),                     // 193: llmos.v1.VolumeView
+	(*ListVolumesResponse)(nil),            // 194: llmos.v1.ListVolumesResponse
+	(*SaveVolumeResponse)(nil),             // 195: llmos.v1.SaveVolumeResponse
+	(*RecoverVolumeResponse)(nil),          // 196: llmos.v1.RecoverVolumeResponse
+	(*RemoveVolumeResponse)(nil),           // 197: llmos.v1.RemoveVolumeResponse
+	(*DivideGPUResponse)(nil),              // 198: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),             // 199: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),               // 200: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),            // 201: llmos.v1.RunNodeHookResponse
+	(*ScaleServiceResponse)(nil),           // 202: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),        // 203: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),         // 204: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),        // 205: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),                  // 206: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),          // 207: llmos.v1.ReportTrafficResponse
+	(*RenewResponse)(nil),                  // 208: llmos.v1.RenewResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	101, // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -8876,228 +8886,229 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	26,  // 31: llmos.v1.Explanation.services:type_name -> llmos.v1.Explanation
 	116, // 32: llmos.v1.Explanation.rounds:type_name -> llmos.v1.RoundsReport
 	27,  // 33: llmos.v1.Explanation.blocker:type_name -> llmos.v1.Blocker
-	1,   // 34: llmos.v1.Blocker.kind:type_name -> llmos.v1.BlockerKind
-	101, // 35: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
-	31,  // 36: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
-	26,  // 37: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
-	26,  // 38: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
-	34,  // 39: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	117, // 40: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	118, // 41: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	47,  // 42: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
-	117, // 43: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	119, // 44: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	120, // 45: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	120, // 46: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	120, // 47: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	121, // 48: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
-	51,  // 49: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
-	2,   // 50: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
-	122, // 51: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	123, // 52: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
-	124, // 53: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
-	125, // 54: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	61,  // 55: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	108, // 56: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	126, // 57: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
-	59,  // 58: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
-	60,  // 59: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	60,  // 60: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
-	3,   // 61: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	127, // 62: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	64,  // 63: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	65,  // 64: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	65,  // 65: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	128, // 66: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	12,  // 67: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	72,  // 68: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	129, // 69: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
-	75,  // 70: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
-	129, // 71: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
-	113, // 72: llmos.v1.Run.state:type_name -> llmos.v1.JobState
-	99,  // 73: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
-	110, // 74: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
-	13,  // 75: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
-	78,  // 76: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	79,  // 77: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	78,  // 78: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	82,  // 79: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
-	130, // 80: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	131, // 81: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	132, // 82: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	106, // 83: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	108, // 84: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	123, // 85: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
-	125, // 86: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
-	83,  // 87: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	123, // 88: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
-	125, // 89: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
-	123, // 90: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
-	123, // 91: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
-	123, // 92: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
-	48,  // 93: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
-	89,  // 94: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	92,  // 95: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	108, // 96: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	87,  // 97: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
-	100, // 98: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
-	133, // 99: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
-	134, // 100: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
-	91,  // 101: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
-	135, // 102: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	136, // 103: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	137, // 104: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
-	5,   // 105: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	8,   // 106: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	11,  // 107: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	16,  // 108: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	19,  // 109: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	21,  // 110: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
-	23,  // 111: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
-	138, // 112: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	68,  // 113: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	25,  // 114: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	80,  // 115: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	66,  // 116: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	139, // 117: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	70,  // 118: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	73,  // 119: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
-	76,  // 120: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	140, // 121: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	141, // 122: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	81,  // 123: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	85,  // 124: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	88,  // 125: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	97,  // 126: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	29,  // 127: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	32,  // 128: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	35,  // 129: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	37,  // 130: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	41,  // 131: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	39,  // 132: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
-	43,  // 133: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	45,  // 134: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	142, // 135: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
-	143, // 136: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
-	144, // 137: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
-	52,  // 138: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	53,  // 139: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	49,  // 140: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
-	55,  // 141: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	145, // 142: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	57,  // 143: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	146, // 144: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	147, // 145: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	148, // 146: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	149, // 147: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
-	150, // 148: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
-	151, // 149: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
-	152, // 150: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	153, // 151: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	154, // 152: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	155, // 153: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	156, // 154: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	157, // 155: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
-	158, // 156: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
-	159, // 157: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
-	160, // 158: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
-	161, // 159: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
-	162, // 160: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
-	62,  // 161: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	163, // 162: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	164, // 163: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	165, // 164: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	166, // 165: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	167, // 166: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	6,   // 167: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
-	168, // 168: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	169, // 169: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	170, // 170: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	93,  // 171: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	96,  // 172: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	94,  // 173: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	171, // 174: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	141, // 175: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
-	172, // 176: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	4,   // 177: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
-	7,   // 178: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	9,   // 179: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	12,  // 180: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	18,  // 181: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	20,  // 182: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	22,  // 183: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
-	24,  // 184: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
-	173, // 185: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	69,  // 186: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	26,  // 187: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	12,  // 188: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	67,  // 189: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	174, // 190: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	71,  // 191: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	74,  // 192: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
-	77,  // 193: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	175, // 194: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	176, // 195: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	84,  // 196: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	86,  // 197: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	90,  // 198: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	98,  // 199: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	30,  // 200: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	33,  // 201: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	36,  // 202: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	38,  // 203: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	42,  // 204: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	40,  // 205: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
-	44,  // 206: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	46,  // 207: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	177, // 208: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
-	178, // 209: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
-	179, // 210: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
-	122, // 211: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	54,  // 212: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	50,  // 213: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
-	56,  // 214: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	180, // 215: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	58,  // 216: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	181, // 217: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	182, // 218: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	183, // 219: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	184, // 220: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
-	185, // 221: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
-	186, // 222: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
-	187, // 223: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	188, // 224: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	189, // 225: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	190, // 226: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	191, // 227: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	192, // 228: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
-	193, // 229: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
-	192, // 230: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
-	194, // 231: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
-	195, // 232: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
-	196, // 233: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
-	63,  // 234: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	197, // 235: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	198, // 236: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	199, // 237: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	200, // 238: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	201, // 239: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	7,   // 240: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
-	202, // 241: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	203, // 242: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	204, // 243: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	92,  // 244: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	92,  // 245: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	95,  // 246: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	205, // 247: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	176, // 248: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
-	206, // 249: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	207, // 250: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
-	178, // [178:251] is the sub-list for method output_type
-	105, // [105:178] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	117, // 34: llmos.v1.Explanation.images:type_name -> llmos.v1.PinnedImage
+	1,   // 35: llmos.v1.Blocker.kind:type_name -> llmos.v1.BlockerKind
+	101, // 36: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	31,  // 37: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
+	26,  // 38: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
+	26,  // 39: llmos.v1.PlanJobResponse.blocked_after_stop:type_name -> llmos.v1.Explanation
+	34,  // 40: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
+	118, // 41: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	119, // 42: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	47,  // 43: llmos.v1.QueueView.effective:type_name -> llmos.v1.EffectiveQueueRules
+	118, // 44: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	120, // 45: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	121, // 46: llmos.v1.PlanReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	121, // 47: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	121, // 48: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	122, // 49: llmos.v1.EffectiveQueueRules.network:type_name -> llmos.v1.NetworkReach
+	51,  // 50: llmos.v1.SecurityReport.findings:type_name -> llmos.v1.SecurityFinding
+	2,   // 51: llmos.v1.SecurityFinding.severity:type_name -> llmos.v1.SecuritySeverity
+	123, // 52: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	124, // 53: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	125, // 54: llmos.v1.DrainNodeResponse.hook_failure:type_name -> llmos.v1.HookFailure
+	126, // 55: llmos.v1.DrainNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	61,  // 56: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	108, // 57: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	127, // 58: llmos.v1.ListCheckpointsResponse.store_status:type_name -> llmos.v1.JobStoreStatus
+	59,  // 59: llmos.v1.ListCheckpointsResponse.protection:type_name -> llmos.v1.CheckpointProtection
+	60,  // 60: llmos.v1.CheckpointProtection.node_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	60,  // 61: llmos.v1.CheckpointProtection.machine_loss:type_name -> llmos.v1.ProtectedCheckpoint
+	3,   // 62: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	128, // 63: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	64,  // 64: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	65,  // 65: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	65,  // 66: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	129, // 67: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	12,  // 68: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	72,  // 69: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	130, // 70: llmos.v1.ListRunsRequest.goal:type_name -> llmos.v1.MetricGoal
+	75,  // 71: llmos.v1.ListRunsResponse.runs:type_name -> llmos.v1.Run
+	130, // 72: llmos.v1.ListRunsResponse.goal:type_name -> llmos.v1.MetricGoal
+	113, // 73: llmos.v1.Run.state:type_name -> llmos.v1.JobState
+	99,  // 74: llmos.v1.Run.parameters:type_name -> llmos.v1.Run.ParametersEntry
+	110, // 75: llmos.v1.Run.metrics:type_name -> llmos.v1.MetricSummary
+	13,  // 76: llmos.v1.Run.problem:type_name -> llmos.v1.Problem
+	78,  // 77: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	79,  // 78: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	78,  // 79: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	82,  // 80: llmos.v1.ListNodesRequest.slurm:type_name -> llmos.v1.SlurmNodeFilter
+	131, // 81: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	132, // 82: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	133, // 83: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	106, // 84: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	108, // 85: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	124, // 86: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	126, // 87: llmos.v1.NodeView.removal_loss:type_name -> llmos.v1.RemovalLoss
+	83,  // 88: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	124, // 89: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	126, // 90: llmos.v1.RemoveNodeResponse.removal_loss:type_name -> llmos.v1.RemovalLoss
+	124, // 91: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	124, // 92: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	124, // 93: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	48,  // 94: llmos.v1.ServerStatus.security:type_name -> llmos.v1.ServerSecurity
+	89,  // 95: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	92,  // 96: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	108, // 97: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	87,  // 98: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	100, // 99: llmos.v1.ClusterStatus.sandbox_problems:type_name -> llmos.v1.ClusterStatus.SandboxProblemsEntry
+	134, // 100: llmos.v1.ClusterStatus.pools:type_name -> llmos.v1.PoolView
+	135, // 101: llmos.v1.ClusterStatus.hooks:type_name -> llmos.v1.HookStatus
+	91,  // 102: llmos.v1.ClusterStatus.unfit_nodes:type_name -> llmos.v1.UnfitNode
+	136, // 103: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	137, // 104: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	138, // 105: llmos.v1.CreateJoinTokenRequest.reusable:type_name -> llmos.v1.NodePresets
+	5,   // 106: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	8,   // 107: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	11,  // 108: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	16,  // 109: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	19,  // 110: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	21,  // 111: llmos.v1.ClusterService.StopJobs:input_type -> llmos.v1.StopJobsRequest
+	23,  // 112: llmos.v1.ClusterService.DeleteJobs:input_type -> llmos.v1.DeleteJobsRequest
+	139, // 113: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	68,  // 114: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	25,  // 115: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	80,  // 116: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	66,  // 117: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	140, // 118: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	70,  // 119: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	73,  // 120: llmos.v1.ClusterService.ListRuns:input_type -> llmos.v1.ListRunsRequest
+	76,  // 121: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	141, // 122: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	142, // 123: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	81,  // 124: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	85,  // 125: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	88,  // 126: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	97,  // 127: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	29,  // 128: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	32,  // 129: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	35,  // 130: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	37,  // 131: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	41,  // 132: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	39,  // 133: llmos.v1.ClusterService.PlanReservation:input_type -> llmos.v1.PlanReservationRequest
+	43,  // 134: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	45,  // 135: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	143, // 136: llmos.v1.ClusterService.SetPool:input_type -> llmos.v1.SetPoolRequest
+	144, // 137: llmos.v1.ClusterService.RemovePool:input_type -> llmos.v1.RemovePoolRequest
+	145, // 138: llmos.v1.ClusterService.ListPools:input_type -> llmos.v1.ListPoolsRequest
+	52,  // 139: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	53,  // 140: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	49,  // 141: llmos.v1.ClusterService.CheckSecurity:input_type -> llmos.v1.CheckSecurityRequest
+	55,  // 142: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	146, // 143: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	57,  // 144: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	147, // 145: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	148, // 146: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	149, // 147: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	150, // 148: llmos.v1.ClusterService.ResolveInput:input_type -> llmos.v1.ResolveInputRequest
+	151, // 149: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	152, // 150: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	153, // 151: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	154, // 152: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	155, // 153: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	156, // 154: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	157, // 155: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	158, // 156: llmos.v1.ClusterService.CreateVolume:input_type -> llmos.v1.CreateVolumeRequest
+	159, // 157: llmos.v1.ClusterService.ListVolumes:input_type -> llmos.v1.ListVolumesRequest
+	160, // 158: llmos.v1.ClusterService.ResizeVolume:input_type -> llmos.v1.ResizeVolumeRequest
+	161, // 159: llmos.v1.ClusterService.SaveVolume:input_type -> llmos.v1.SaveVolumeRequest
+	162, // 160: llmos.v1.ClusterService.RecoverVolume:input_type -> llmos.v1.RecoverVolumeRequest
+	163, // 161: llmos.v1.ClusterService.RemoveVolume:input_type -> llmos.v1.RemoveVolumeRequest
+	62,  // 162: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	164, // 163: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	165, // 164: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	166, // 165: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	167, // 166: llmos.v1.ClusterService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	168, // 167: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	6,   // 168: llmos.v1.ClusterService.RollbackService:input_type -> llmos.v1.RollbackServiceRequest
+	169, // 169: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	170, // 170: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	171, // 171: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	93,  // 172: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	96,  // 173: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	94,  // 174: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	172, // 175: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	142, // 176: llmos.v1.ClusterService.ConnectReplica:input_type -> llmos.v1.ForwardInput
+	173, // 177: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	4,   // 178: llmos.v1.ClusterService.IssueGatewayCertificate:input_type -> llmos.v1.IssueGatewayCertificateRequest
+	7,   // 179: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	9,   // 180: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	12,  // 181: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	18,  // 182: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	20,  // 183: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	22,  // 184: llmos.v1.ClusterService.StopJobs:output_type -> llmos.v1.StopJobsResponse
+	24,  // 185: llmos.v1.ClusterService.DeleteJobs:output_type -> llmos.v1.DeleteJobsResponse
+	174, // 186: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	69,  // 187: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	26,  // 188: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	12,  // 189: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	67,  // 190: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	175, // 191: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	71,  // 192: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	74,  // 193: llmos.v1.ClusterService.ListRuns:output_type -> llmos.v1.ListRunsResponse
+	77,  // 194: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	176, // 195: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	177, // 196: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	84,  // 197: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	86,  // 198: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	90,  // 199: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	98,  // 200: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	30,  // 201: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	33,  // 202: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	36,  // 203: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	38,  // 204: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	42,  // 205: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	40,  // 206: llmos.v1.ClusterService.PlanReservation:output_type -> llmos.v1.PlanReservationResponse
+	44,  // 207: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	46,  // 208: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	178, // 209: llmos.v1.ClusterService.SetPool:output_type -> llmos.v1.SetPoolResponse
+	179, // 210: llmos.v1.ClusterService.RemovePool:output_type -> llmos.v1.RemovePoolResponse
+	180, // 211: llmos.v1.ClusterService.ListPools:output_type -> llmos.v1.ListPoolsResponse
+	123, // 212: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	54,  // 213: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	50,  // 214: llmos.v1.ClusterService.CheckSecurity:output_type -> llmos.v1.SecurityReport
+	56,  // 215: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	181, // 216: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	58,  // 217: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	182, // 218: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	183, // 219: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	184, // 220: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	185, // 221: llmos.v1.ClusterService.ResolveInput:output_type -> llmos.v1.ResolveInputResponse
+	186, // 222: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	187, // 223: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	188, // 224: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	189, // 225: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	190, // 226: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	191, // 227: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	192, // 228: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	193, // 229: llmos.v1.ClusterService.CreateVolume:output_type -> llmos.v1.VolumeView
+	194, // 230: llmos.v1.ClusterService.ListVolumes:output_type -> llmos.v1.ListVolumesResponse
+	193, // 231: llmos.v1.ClusterService.ResizeVolume:output_type -> llmos.v1.VolumeView
+	195, // 232: llmos.v1.ClusterService.SaveVolume:output_type -> llmos.v1.SaveVolumeResponse
+	196, // 233: llmos.v1.ClusterService.RecoverVolume:output_type -> llmos.v1.RecoverVolumeResponse
+	197, // 234: llmos.v1.ClusterService.RemoveVolume:output_type -> llmos.v1.RemoveVolumeResponse
+	63,  // 235: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	198, // 236: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	199, // 237: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	200, // 238: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	201, // 239: llmos.v1.ClusterService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	202, // 240: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	7,   // 241: llmos.v1.ClusterService.RollbackService:output_type -> llmos.v1.SubmitJobResponse
+	203, // 242: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	204, // 243: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	205, // 244: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	92,  // 245: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	92,  // 246: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	95,  // 247: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	206, // 248: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	177, // 249: llmos.v1.ClusterService.ConnectReplica:output_type -> llmos.v1.ForwardOutput
+	207, // 250: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	208, // 251: llmos.v1.ClusterService.IssueGatewayCertificate:output_type -> llmos.v1.RenewResponse
+	179, // [179:252] is the sub-list for method output_type
+	106, // [106:179] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }

@@ -35,26 +35,28 @@ const (
 	ArtifactKind_ARTIFACT_KIND_CODE        ArtifactKind = 3 // Snapshots of a project's files.
 	// Snapshots that a task has taken of its own directory. Only the owner and operators can read them.
 	ArtifactKind_ARTIFACT_KIND_TASK_CODE     ArtifactKind = 4
-	ArtifactKind_ARTIFACT_KIND_ENVIRONMENT   ArtifactKind = 5 // A built environment, or the wheels of builds.
-	ArtifactKind_ARTIFACT_KIND_WRITTEN_FILES ArtifactKind = 6 // Files that one rank of a job has written.
-	ArtifactKind_ARTIFACT_KIND_VOLUME        ArtifactKind = 7 // The versions of a volume.
-	ArtifactKind_ARTIFACT_KIND_WEIGHTS       ArtifactKind = 8 // Weights that a service has taken from checkpoints.
-	ArtifactKind_ARTIFACT_KIND_ROUNDS        ArtifactKind = 9 // The rounds of a job that trains across sites.
+	ArtifactKind_ARTIFACT_KIND_ENVIRONMENT   ArtifactKind = 5  // A built environment, or the wheels of builds.
+	ArtifactKind_ARTIFACT_KIND_WRITTEN_FILES ArtifactKind = 6  // Files that one rank of a job has written.
+	ArtifactKind_ARTIFACT_KIND_VOLUME        ArtifactKind = 7  // The versions of a volume.
+	ArtifactKind_ARTIFACT_KIND_WEIGHTS       ArtifactKind = 8  // Weights that a service has taken from checkpoints.
+	ArtifactKind_ARTIFACT_KIND_ROUNDS        ArtifactKind = 9  // The rounds of a job that trains across sites.
+	ArtifactKind_ARTIFACT_KIND_IMAGE         ArtifactKind = 10 // The container images that a queue has imported from one repository.
 )
 
 // Enum value maps for ArtifactKind.
 var (
 	ArtifactKind_name = map[int32]string{
-		0: "ARTIFACT_KIND_UNSPECIFIED",
-		1: "ARTIFACT_KIND_DATA",
-		2: "ARTIFACT_KIND_IMPORT",
-		3: "ARTIFACT_KIND_CODE",
-		4: "ARTIFACT_KIND_TASK_CODE",
-		5: "ARTIFACT_KIND_ENVIRONMENT",
-		6: "ARTIFACT_KIND_WRITTEN_FILES",
-		7: "ARTIFACT_KIND_VOLUME",
-		8: "ARTIFACT_KIND_WEIGHTS",
-		9: "ARTIFACT_KIND_ROUNDS",
+		0:  "ARTIFACT_KIND_UNSPECIFIED",
+		1:  "ARTIFACT_KIND_DATA",
+		2:  "ARTIFACT_KIND_IMPORT",
+		3:  "ARTIFACT_KIND_CODE",
+		4:  "ARTIFACT_KIND_TASK_CODE",
+		5:  "ARTIFACT_KIND_ENVIRONMENT",
+		6:  "ARTIFACT_KIND_WRITTEN_FILES",
+		7:  "ARTIFACT_KIND_VOLUME",
+		8:  "ARTIFACT_KIND_WEIGHTS",
+		9:  "ARTIFACT_KIND_ROUNDS",
+		10: "ARTIFACT_KIND_IMAGE",
 	}
 	ArtifactKind_value = map[string]int32{
 		"ARTIFACT_KIND_UNSPECIFIED":   0,
@@ -67,6 +69,7 @@ var (
 		"ARTIFACT_KIND_VOLUME":        7,
 		"ARTIFACT_KIND_WEIGHTS":       8,
 		"ARTIFACT_KIND_ROUNDS":        9,
+		"ARTIFACT_KIND_IMAGE":         10,
 	}
 )
 
@@ -703,7 +706,9 @@ type ArtifactVersion struct {
 	// Set if the version belongs to a volume.
 	Volume *VolumeState `protobuf:"bytes,3300,opt,name=volume,proto3" json:"volume,omitempty"`
 	// A hash that is equal for all content that differs only in modification times. Empty if it is unknown.
-	FilesSha256   []byte `protobuf:"bytes,3600,opt,name=files_sha256,json=filesSha256,proto3" json:"files_sha256,omitempty"`
+	FilesSha256 []byte `protobuf:"bytes,3600,opt,name=files_sha256,json=filesSha256,proto3" json:"files_sha256,omitempty"`
+	// Set if the version is a container image.
+	Image         *ImageOrigin `protobuf:"bytes,4200,opt,name=image,proto3" json:"image,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -920,6 +925,83 @@ func (x *ArtifactVersion) GetFilesSha256() []byte {
 	return nil
 }
 
+func (x *ArtifactVersion) GetImage() *ImageOrigin {
+	if x != nil {
+		return x.Image
+	}
+	return nil
+}
+
+// ImageOrigin identifies one architecture of a container image in its registry.
+type ImageOrigin struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name that most recently resolved to the image. Empty if that name has moved to another image.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Reference     string `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"`       // See FoundImage.reference. It covers all architectures.
+	Architecture  string `protobuf:"bytes,3,opt,name=architecture,proto3" json:"architecture,omitempty"` // Such as amd64.
+	Digest        string `protobuf:"bytes,4,opt,name=digest,proto3" json:"digest,omitempty"`             // Of the manifest for that architecture.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImageOrigin) Reset() {
+	*x = ImageOrigin{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImageOrigin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImageOrigin) ProtoMessage() {}
+
+func (x *ImageOrigin) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImageOrigin.ProtoReflect.Descriptor instead.
+func (*ImageOrigin) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ImageOrigin) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ImageOrigin) GetReference() string {
+	if x != nil {
+		return x.Reference
+	}
+	return ""
+}
+
+func (x *ImageOrigin) GetArchitecture() string {
+	if x != nil {
+		return x.Architecture
+	}
+	return ""
+}
+
+func (x *ImageOrigin) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
 // ArrayPart identifies the array output to which an artifact version belongs.
 type ArrayPart struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -933,7 +1015,7 @@ type ArrayPart struct {
 
 func (x *ArrayPart) Reset() {
 	*x = ArrayPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1027,7 @@ func (x *ArrayPart) String() string {
 func (*ArrayPart) ProtoMessage() {}
 
 func (x *ArrayPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[6]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1040,7 @@ func (x *ArrayPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArrayPart.ProtoReflect.Descriptor instead.
 func (*ArrayPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ArrayPart) GetArray() string {
@@ -1000,7 +1082,7 @@ type BuildInput struct {
 
 func (x *BuildInput) Reset() {
 	*x = BuildInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1094,7 @@ func (x *BuildInput) String() string {
 func (*BuildInput) ProtoMessage() {}
 
 func (x *BuildInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[7]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1107,7 @@ func (x *BuildInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildInput.ProtoReflect.Descriptor instead.
 func (*BuildInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BuildInput) GetName() string {
@@ -1058,7 +1140,7 @@ type ArtifactOrigin struct {
 
 func (x *ArtifactOrigin) Reset() {
 	*x = ArtifactOrigin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1152,7 @@ func (x *ArtifactOrigin) String() string {
 func (*ArtifactOrigin) ProtoMessage() {}
 
 func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[8]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1165,7 @@ func (x *ArtifactOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactOrigin.ProtoReflect.Descriptor instead.
 func (*ArtifactOrigin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ArtifactOrigin) GetQueue() string {
@@ -1119,7 +1201,7 @@ type ArtifactPin struct {
 
 func (x *ArtifactPin) Reset() {
 	*x = ArtifactPin{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1213,7 @@ func (x *ArtifactPin) String() string {
 func (*ArtifactPin) ProtoMessage() {}
 
 func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[9]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1226,7 @@ func (x *ArtifactPin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactPin.ProtoReflect.Descriptor instead.
 func (*ArtifactPin) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ArtifactPin) GetUser() string {
@@ -1182,7 +1264,7 @@ type ArtifactRef struct {
 
 func (x *ArtifactRef) Reset() {
 	*x = ArtifactRef{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1276,7 @@ func (x *ArtifactRef) String() string {
 func (*ArtifactRef) ProtoMessage() {}
 
 func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[10]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1289,7 @@ func (x *ArtifactRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactRef.ProtoReflect.Descriptor instead.
 func (*ArtifactRef) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ArtifactRef) GetName() string {
@@ -1257,7 +1339,7 @@ type InputSpec struct {
 
 func (x *InputSpec) Reset() {
 	*x = InputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1351,7 @@ func (x *InputSpec) String() string {
 func (*InputSpec) ProtoMessage() {}
 
 func (x *InputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[11]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1364,7 @@ func (x *InputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InputSpec.ProtoReflect.Descriptor instead.
 func (*InputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *InputSpec) GetArtifact() *ArtifactRef {
@@ -1347,7 +1429,7 @@ type OutputSpec struct {
 
 func (x *OutputSpec) Reset() {
 	*x = OutputSpec{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1441,7 @@ func (x *OutputSpec) String() string {
 func (*OutputSpec) ProtoMessage() {}
 
 func (x *OutputSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[12]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1454,7 @@ func (x *OutputSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutputSpec.ProtoReflect.Descriptor instead.
 func (*OutputSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *OutputSpec) GetArtifact() string {
@@ -1452,7 +1534,7 @@ type PublishArtifact struct {
 
 func (x *PublishArtifact) Reset() {
 	*x = PublishArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1464,7 +1546,7 @@ func (x *PublishArtifact) String() string {
 func (*PublishArtifact) ProtoMessage() {}
 
 func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[13]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1477,7 +1559,7 @@ func (x *PublishArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifact.ProtoReflect.Descriptor instead.
 func (*PublishArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PublishArtifact) GetVersion() *ArtifactVersion {
@@ -1557,7 +1639,7 @@ type HoldArtifact struct {
 
 func (x *HoldArtifact) Reset() {
 	*x = HoldArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1651,7 @@ func (x *HoldArtifact) String() string {
 func (*HoldArtifact) ProtoMessage() {}
 
 func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[14]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1664,7 @@ func (x *HoldArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldArtifact.ProtoReflect.Descriptor instead.
 func (*HoldArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HoldArtifact) GetNodeId() string {
@@ -1664,7 +1746,7 @@ type ChangeArtifact struct {
 
 func (x *ChangeArtifact) Reset() {
 	*x = ChangeArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1758,7 @@ func (x *ChangeArtifact) String() string {
 func (*ChangeArtifact) ProtoMessage() {}
 
 func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[15]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1771,7 @@ func (x *ChangeArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifact.ProtoReflect.Descriptor instead.
 func (*ChangeArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ChangeArtifact) GetArtifact() *ArtifactRef {
@@ -1765,7 +1847,7 @@ type ArtifactScope struct {
 
 func (x *ArtifactScope) Reset() {
 	*x = ArtifactScope{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1777,7 +1859,7 @@ func (x *ArtifactScope) String() string {
 func (*ArtifactScope) ProtoMessage() {}
 
 func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[16]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1790,7 +1872,7 @@ func (x *ArtifactScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactScope.ProtoReflect.Descriptor instead.
 func (*ArtifactScope) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ArtifactScope) GetQueue() string {
@@ -1814,7 +1896,7 @@ type RemoveArtifact struct {
 
 func (x *RemoveArtifact) Reset() {
 	*x = RemoveArtifact{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1908,7 @@ func (x *RemoveArtifact) String() string {
 func (*RemoveArtifact) ProtoMessage() {}
 
 func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[17]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +1921,7 @@ func (x *RemoveArtifact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifact.ProtoReflect.Descriptor instead.
 func (*RemoveArtifact) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemoveArtifact) GetArtifact() *ArtifactRef {
@@ -1896,7 +1978,7 @@ type ListArtifactsRequest struct {
 
 func (x *ListArtifactsRequest) Reset() {
 	*x = ListArtifactsRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +1990,7 @@ func (x *ListArtifactsRequest) String() string {
 func (*ListArtifactsRequest) ProtoMessage() {}
 
 func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[18]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2003,7 @@ func (x *ListArtifactsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsRequest.ProtoReflect.Descriptor instead.
 func (*ListArtifactsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListArtifactsRequest) GetName() string {
@@ -2001,7 +2083,7 @@ type ListArtifactsResponse struct {
 
 func (x *ListArtifactsResponse) Reset() {
 	*x = ListArtifactsResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2013,7 +2095,7 @@ func (x *ListArtifactsResponse) String() string {
 func (*ListArtifactsResponse) ProtoMessage() {}
 
 func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[19]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2026,7 +2108,7 @@ func (x *ListArtifactsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListArtifactsResponse.ProtoReflect.Descriptor instead.
 func (*ListArtifactsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListArtifactsResponse) GetArtifacts() []*ArtifactView {
@@ -2079,7 +2161,7 @@ type ResolveInputRequest struct {
 
 func (x *ResolveInputRequest) Reset() {
 	*x = ResolveInputRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2091,7 +2173,7 @@ func (x *ResolveInputRequest) String() string {
 func (*ResolveInputRequest) ProtoMessage() {}
 
 func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[20]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2104,7 +2186,7 @@ func (x *ResolveInputRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputRequest.ProtoReflect.Descriptor instead.
 func (*ResolveInputRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResolveInputRequest) GetQueue() string {
@@ -2149,7 +2231,7 @@ type ResolveInputResponse struct {
 
 func (x *ResolveInputResponse) Reset() {
 	*x = ResolveInputResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2161,7 +2243,7 @@ func (x *ResolveInputResponse) String() string {
 func (*ResolveInputResponse) ProtoMessage() {}
 
 func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[21]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2174,7 +2256,7 @@ func (x *ResolveInputResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveInputResponse.ProtoReflect.Descriptor instead.
 func (*ResolveInputResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResolveInputResponse) GetArtifact() *ArtifactRef {
@@ -2212,7 +2294,7 @@ type ArtifactView struct {
 
 func (x *ArtifactView) Reset() {
 	*x = ArtifactView{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2224,7 +2306,7 @@ func (x *ArtifactView) String() string {
 func (*ArtifactView) ProtoMessage() {}
 
 func (x *ArtifactView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[22]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2237,7 +2319,7 @@ func (x *ArtifactView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactView.ProtoReflect.Descriptor instead.
 func (*ArtifactView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ArtifactView) GetArtifact() *Artifact {
@@ -2270,7 +2352,7 @@ type ChangeArtifactRequest struct {
 
 func (x *ChangeArtifactRequest) Reset() {
 	*x = ChangeArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2282,7 +2364,7 @@ func (x *ChangeArtifactRequest) String() string {
 func (*ChangeArtifactRequest) ProtoMessage() {}
 
 func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[23]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2295,7 +2377,7 @@ func (x *ChangeArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ChangeArtifactRequest) GetChange() *ChangeArtifact {
@@ -2316,7 +2398,7 @@ type ChangeArtifactResponse struct {
 
 func (x *ChangeArtifactResponse) Reset() {
 	*x = ChangeArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2410,7 @@ func (x *ChangeArtifactResponse) String() string {
 func (*ChangeArtifactResponse) ProtoMessage() {}
 
 func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[24]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2423,7 @@ func (x *ChangeArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeArtifactResponse.ProtoReflect.Descriptor instead.
 func (*ChangeArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ChangeArtifactResponse) GetIndex() uint64 {
@@ -2376,7 +2458,7 @@ type RemoveArtifactRequest struct {
 
 func (x *RemoveArtifactRequest) Reset() {
 	*x = RemoveArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2470,7 @@ func (x *RemoveArtifactRequest) String() string {
 func (*RemoveArtifactRequest) ProtoMessage() {}
 
 func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2483,7 @@ func (x *RemoveArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactRequest.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemoveArtifactRequest) GetArtifact() *ArtifactRef {
@@ -2436,7 +2518,7 @@ type RemoveArtifactResponse struct {
 
 func (x *RemoveArtifactResponse) Reset() {
 	*x = RemoveArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2530,7 @@ func (x *RemoveArtifactResponse) String() string {
 func (*RemoveArtifactResponse) ProtoMessage() {}
 
 func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2543,7 @@ func (x *RemoveArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveArtifactResponse.ProtoReflect.Descriptor instead.
 func (*RemoveArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemoveArtifactResponse) GetIndex() uint64 {
@@ -2508,7 +2590,7 @@ type PreparePushRequest struct {
 
 func (x *PreparePushRequest) Reset() {
 	*x = PreparePushRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2602,7 @@ func (x *PreparePushRequest) String() string {
 func (*PreparePushRequest) ProtoMessage() {}
 
 func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2615,7 @@ func (x *PreparePushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushRequest.ProtoReflect.Descriptor instead.
 func (*PreparePushRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PreparePushRequest) GetName() string {
@@ -2599,7 +2681,7 @@ type PreparePushResponse struct {
 
 func (x *PreparePushResponse) Reset() {
 	*x = PreparePushResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2611,7 +2693,7 @@ func (x *PreparePushResponse) String() string {
 func (*PreparePushResponse) ProtoMessage() {}
 
 func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2624,7 +2706,7 @@ func (x *PreparePushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparePushResponse.ProtoReflect.Descriptor instead.
 func (*PreparePushResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PreparePushResponse) GetNodeId() string {
@@ -2675,7 +2757,7 @@ type PublishArtifactRequest struct {
 
 func (x *PublishArtifactRequest) Reset() {
 	*x = PublishArtifactRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2769,7 @@ func (x *PublishArtifactRequest) String() string {
 func (*PublishArtifactRequest) ProtoMessage() {}
 
 func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2782,7 @@ func (x *PublishArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactRequest.ProtoReflect.Descriptor instead.
 func (*PublishArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PublishArtifactRequest) GetName() string {
@@ -2797,7 +2879,7 @@ type PublishArtifactResponse struct {
 
 func (x *PublishArtifactResponse) Reset() {
 	*x = PublishArtifactResponse{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +2891,7 @@ func (x *PublishArtifactResponse) String() string {
 func (*PublishArtifactResponse) ProtoMessage() {}
 
 func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +2904,7 @@ func (x *PublishArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishArtifactResponse.ProtoReflect.Descriptor instead.
 func (*PublishArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PublishArtifactResponse) GetIndex() uint64 {
@@ -2856,7 +2938,7 @@ type SendContentInput struct {
 
 func (x *SendContentInput) Reset() {
 	*x = SendContentInput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2868,7 +2950,7 @@ func (x *SendContentInput) String() string {
 func (*SendContentInput) ProtoMessage() {}
 
 func (x *SendContentInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2881,7 +2963,7 @@ func (x *SendContentInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentInput.ProtoReflect.Descriptor instead.
 func (*SendContentInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SendContentInput) GetInput() isSendContentInput_Input {
@@ -2956,7 +3038,7 @@ type SendContentStart struct {
 
 func (x *SendContentStart) Reset() {
 	*x = SendContentStart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3050,7 @@ func (x *SendContentStart) String() string {
 func (*SendContentStart) ProtoMessage() {}
 
 func (x *SendContentStart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3063,7 @@ func (x *SendContentStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentStart.ProtoReflect.Descriptor instead.
 func (*SendContentStart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SendContentStart) GetNodeId() string {
@@ -3033,7 +3115,7 @@ type DirectOffer struct {
 
 func (x *DirectOffer) Reset() {
 	*x = DirectOffer{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3127,7 @@ func (x *DirectOffer) String() string {
 func (*DirectOffer) ProtoMessage() {}
 
 func (x *DirectOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3140,7 @@ func (x *DirectOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectOffer.ProtoReflect.Descriptor instead.
 func (*DirectOffer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DirectOffer) GetToken() []byte {
@@ -3103,7 +3185,7 @@ type ContentUploader struct {
 
 func (x *ContentUploader) Reset() {
 	*x = ContentUploader{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3197,7 @@ func (x *ContentUploader) String() string {
 func (*ContentUploader) ProtoMessage() {}
 
 func (x *ContentUploader) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3210,7 @@ func (x *ContentUploader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
 func (*ContentUploader) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ContentUploader) GetId() string {
@@ -3169,7 +3251,7 @@ type SendContentOutput struct {
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3181,7 +3263,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3194,7 +3276,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -3270,7 +3352,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3282,7 +3364,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3295,7 +3377,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -3316,7 +3398,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3328,7 +3410,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3341,7 +3423,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -3370,7 +3452,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3464,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[38]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3477,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -3434,7 +3516,7 @@ type ContentStat struct {
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3528,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[39]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3541,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ContentStat) GetName() string {
@@ -3511,7 +3593,7 @@ type StatContentRequest struct {
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3605,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[40]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3618,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -3593,7 +3675,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3605,7 +3687,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[41]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3618,7 +3700,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -3702,7 +3784,7 @@ type BatchedRead struct {
 
 func (x *BatchedRead) Reset() {
 	*x = BatchedRead{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3796,7 @@ func (x *BatchedRead) String() string {
 func (*BatchedRead) ProtoMessage() {}
 
 func (x *BatchedRead) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[42]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3809,7 @@ func (x *BatchedRead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchedRead.ProtoReflect.Descriptor instead.
 func (*BatchedRead) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BatchedRead) GetArtifact() *ArtifactRef {
@@ -3761,7 +3843,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3773,7 +3855,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[43]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3786,7 +3868,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -3879,7 +3961,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +3973,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[44]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +3986,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -3961,7 +4043,7 @@ type FetchContentRequest struct {
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3973,7 +4055,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[45]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3986,7 +4068,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -4100,7 +4182,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4112,7 +4194,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[46]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4125,7 +4207,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -4195,7 +4277,7 @@ type HubSelection struct {
 
 func (x *HubSelection) Reset() {
 	*x = HubSelection{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4207,7 +4289,7 @@ func (x *HubSelection) String() string {
 func (*HubSelection) ProtoMessage() {}
 
 func (x *HubSelection) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[47]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4220,7 +4302,7 @@ func (x *HubSelection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HubSelection.ProtoReflect.Descriptor instead.
 func (*HubSelection) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *HubSelection) GetDirectory() string {
@@ -4276,7 +4358,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[48]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4288,7 +4370,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[48]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4301,7 +4383,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -4390,7 +4472,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\x02 \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xb6\a\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xea\a\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -4423,7 +4505,13 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\tsite_part\x18\xde\x1b \x01(\v2\x12.llmos.v1.SitePartB\x04\xc0\xf3\x18\n" +
 	"R\bsitePart\x124\n" +
 	"\x06volume\x18\xe4\x19 \x01(\v2\x15.llmos.v1.VolumeStateB\x04\xc0\xf3\x18\vR\x06volume\x12(\n" +
-	"\ffiles_sha256\x18\x90\x1c \x01(\fB\x04\xc0\xf3\x18\vR\vfilesSha256\"c\n" +
+	"\ffiles_sha256\x18\x90\x1c \x01(\fB\x04\xc0\xf3\x18\vR\vfilesSha256\x122\n" +
+	"\x05image\x18\xe8  \x01(\v2\x15.llmos.v1.ImageOriginB\x04\xc0\xf3\x18\vR\x05image\"\x97\x01\n" +
+	"\vImageOrigin\x12\x19\n" +
+	"\x04name\x18\x01 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12#\n" +
+	"\treference\x18\x02 \x01(\tB\x05\x80\x99\x19\x80 R\treference\x12)\n" +
+	"\farchitecture\x18\x03 \x01(\tB\x05\x80\x99\x19\x80 R\farchitecture\x12\x1d\n" +
+	"\x06digest\x18\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x06digest\"c\n" +
 	"\tArrayPart\x12\x14\n" +
 	"\x05array\x18\x01 \x01(\tR\x05array\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x05R\x05count\x12\x18\n" +
@@ -4692,7 +4780,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06source\x18\x05 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x06source\x12\x16\n" +
 	"\x06copies\x18\x06 \x01(\x05R\x06copies\x128\n" +
 	"\x06volume\x18\a \x01(\v2\x1a.llmos.v1.VolumeProvenanceB\x04\xc0\xf3\x18\vR\x06volume\x129\n" +
-	"\apurpose\x18\b \x01(\v2\x19.llmos.v1.ArtifactPurposeB\x04\xc0\xf3\x18\vR\apurpose*\xa3\x02\n" +
+	"\apurpose\x18\b \x01(\v2\x19.llmos.v1.ArtifactPurposeB\x04\xc0\xf3\x18\vR\apurpose*\xbc\x02\n" +
 	"\fArtifactKind\x12\x1d\n" +
 	"\x19ARTIFACT_KIND_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ARTIFACT_KIND_DATA\x10\x01\x12\x18\n" +
@@ -4703,7 +4791,9 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x1bARTIFACT_KIND_WRITTEN_FILES\x10\x06\x12\x18\n" +
 	"\x14ARTIFACT_KIND_VOLUME\x10\a\x12\x19\n" +
 	"\x15ARTIFACT_KIND_WEIGHTS\x10\b\x12\x18\n" +
-	"\x14ARTIFACT_KIND_ROUNDS\x10\t*_\n" +
+	"\x14ARTIFACT_KIND_ROUNDS\x10\t\x12\x17\n" +
+	"\x13ARTIFACT_KIND_IMAGE\x10\n" +
+	"*_\n" +
 	"\vInputLayout\x12\x1c\n" +
 	"\x18INPUT_LAYOUT_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13INPUT_LAYOUT_MERGED\x10\x01\x12\x19\n" +
@@ -4734,7 +4824,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(ArtifactKind)(0),               // 0: llmos.v1.ArtifactKind
 	(InputLayout)(0),                // 1: llmos.v1.InputLayout
@@ -4747,117 +4837,119 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*DeletedArtifact)(nil),         // 8: llmos.v1.DeletedArtifact
 	(*ArtifactTag)(nil),             // 9: llmos.v1.ArtifactTag
 	(*ArtifactVersion)(nil),         // 10: llmos.v1.ArtifactVersion
-	(*ArrayPart)(nil),               // 11: llmos.v1.ArrayPart
-	(*BuildInput)(nil),              // 12: llmos.v1.BuildInput
-	(*ArtifactOrigin)(nil),          // 13: llmos.v1.ArtifactOrigin
-	(*ArtifactPin)(nil),             // 14: llmos.v1.ArtifactPin
-	(*ArtifactRef)(nil),             // 15: llmos.v1.ArtifactRef
-	(*InputSpec)(nil),               // 16: llmos.v1.InputSpec
-	(*OutputSpec)(nil),              // 17: llmos.v1.OutputSpec
-	(*PublishArtifact)(nil),         // 18: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),            // 19: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),          // 20: llmos.v1.ChangeArtifact
-	(*ArtifactScope)(nil),           // 21: llmos.v1.ArtifactScope
-	(*RemoveArtifact)(nil),          // 22: llmos.v1.RemoveArtifact
-	(*ListArtifactsRequest)(nil),    // 23: llmos.v1.ListArtifactsRequest
-	(*ListArtifactsResponse)(nil),   // 24: llmos.v1.ListArtifactsResponse
-	(*ResolveInputRequest)(nil),     // 25: llmos.v1.ResolveInputRequest
-	(*ResolveInputResponse)(nil),    // 26: llmos.v1.ResolveInputResponse
-	(*ArtifactView)(nil),            // 27: llmos.v1.ArtifactView
-	(*ChangeArtifactRequest)(nil),   // 28: llmos.v1.ChangeArtifactRequest
-	(*ChangeArtifactResponse)(nil),  // 29: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactRequest)(nil),   // 30: llmos.v1.RemoveArtifactRequest
-	(*RemoveArtifactResponse)(nil),  // 31: llmos.v1.RemoveArtifactResponse
-	(*PreparePushRequest)(nil),      // 32: llmos.v1.PreparePushRequest
-	(*PreparePushResponse)(nil),     // 33: llmos.v1.PreparePushResponse
-	(*PublishArtifactRequest)(nil),  // 34: llmos.v1.PublishArtifactRequest
-	(*PublishArtifactResponse)(nil), // 35: llmos.v1.PublishArtifactResponse
-	(*SendContentInput)(nil),        // 36: llmos.v1.SendContentInput
-	(*SendContentStart)(nil),        // 37: llmos.v1.SendContentStart
-	(*DirectOffer)(nil),             // 38: llmos.v1.DirectOffer
-	(*ContentUploader)(nil),         // 39: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 40: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 41: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 42: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 43: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 44: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 45: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 46: llmos.v1.ReadContentRequest
-	(*BatchedRead)(nil),             // 47: llmos.v1.BatchedRead
-	(*ContentPart)(nil),             // 48: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 49: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 50: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 51: llmos.v1.FetchProgress
-	(*HubSelection)(nil),            // 52: llmos.v1.HubSelection
-	(*ArtifactProvenance)(nil),      // 53: llmos.v1.ArtifactProvenance
-	(*ArtifactStoreStatus)(nil),     // 54: llmos.v1.ArtifactStoreStatus
-	(*SitePart)(nil),                // 55: llmos.v1.SitePart
-	(*VolumeState)(nil),             // 56: llmos.v1.VolumeState
-	(*RightsLimit)(nil),             // 57: llmos.v1.RightsLimit
-	(*VolumeProvenance)(nil),        // 58: llmos.v1.VolumeProvenance
+	(*ImageOrigin)(nil),             // 11: llmos.v1.ImageOrigin
+	(*ArrayPart)(nil),               // 12: llmos.v1.ArrayPart
+	(*BuildInput)(nil),              // 13: llmos.v1.BuildInput
+	(*ArtifactOrigin)(nil),          // 14: llmos.v1.ArtifactOrigin
+	(*ArtifactPin)(nil),             // 15: llmos.v1.ArtifactPin
+	(*ArtifactRef)(nil),             // 16: llmos.v1.ArtifactRef
+	(*InputSpec)(nil),               // 17: llmos.v1.InputSpec
+	(*OutputSpec)(nil),              // 18: llmos.v1.OutputSpec
+	(*PublishArtifact)(nil),         // 19: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),            // 20: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),          // 21: llmos.v1.ChangeArtifact
+	(*ArtifactScope)(nil),           // 22: llmos.v1.ArtifactScope
+	(*RemoveArtifact)(nil),          // 23: llmos.v1.RemoveArtifact
+	(*ListArtifactsRequest)(nil),    // 24: llmos.v1.ListArtifactsRequest
+	(*ListArtifactsResponse)(nil),   // 25: llmos.v1.ListArtifactsResponse
+	(*ResolveInputRequest)(nil),     // 26: llmos.v1.ResolveInputRequest
+	(*ResolveInputResponse)(nil),    // 27: llmos.v1.ResolveInputResponse
+	(*ArtifactView)(nil),            // 28: llmos.v1.ArtifactView
+	(*ChangeArtifactRequest)(nil),   // 29: llmos.v1.ChangeArtifactRequest
+	(*ChangeArtifactResponse)(nil),  // 30: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactRequest)(nil),   // 31: llmos.v1.RemoveArtifactRequest
+	(*RemoveArtifactResponse)(nil),  // 32: llmos.v1.RemoveArtifactResponse
+	(*PreparePushRequest)(nil),      // 33: llmos.v1.PreparePushRequest
+	(*PreparePushResponse)(nil),     // 34: llmos.v1.PreparePushResponse
+	(*PublishArtifactRequest)(nil),  // 35: llmos.v1.PublishArtifactRequest
+	(*PublishArtifactResponse)(nil), // 36: llmos.v1.PublishArtifactResponse
+	(*SendContentInput)(nil),        // 37: llmos.v1.SendContentInput
+	(*SendContentStart)(nil),        // 38: llmos.v1.SendContentStart
+	(*DirectOffer)(nil),             // 39: llmos.v1.DirectOffer
+	(*ContentUploader)(nil),         // 40: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 41: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 42: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 43: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 44: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 45: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 46: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 47: llmos.v1.ReadContentRequest
+	(*BatchedRead)(nil),             // 48: llmos.v1.BatchedRead
+	(*ContentPart)(nil),             // 49: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 50: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 51: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 52: llmos.v1.FetchProgress
+	(*HubSelection)(nil),            // 53: llmos.v1.HubSelection
+	(*ArtifactProvenance)(nil),      // 54: llmos.v1.ArtifactProvenance
+	(*ArtifactStoreStatus)(nil),     // 55: llmos.v1.ArtifactStoreStatus
+	(*SitePart)(nil),                // 56: llmos.v1.SitePart
+	(*VolumeState)(nil),             // 57: llmos.v1.VolumeState
+	(*RightsLimit)(nil),             // 58: llmos.v1.RightsLimit
+	(*VolumeProvenance)(nil),        // 59: llmos.v1.VolumeProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	9,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
 	6,  // 1: llmos.v1.Artifact.purpose:type_name -> llmos.v1.ArtifactPurpose
 	0,  // 2: llmos.v1.ArtifactPurpose.kind:type_name -> llmos.v1.ArtifactKind
 	8,  // 3: llmos.v1.DeletedArtifacts.artifacts:type_name -> llmos.v1.DeletedArtifact
-	14, // 4: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	54, // 5: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
-	13, // 6: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
-	12, // 7: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
-	11, // 8: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
-	55, // 9: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
-	56, // 10: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
-	57, // 11: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
-	15, // 12: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
-	2,  // 13: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	3,  // 14: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
-	1,  // 15: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
-	4,  // 16: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	10, // 17: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	57, // 18: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
-	6,  // 19: llmos.v1.PublishArtifact.purpose:type_name -> llmos.v1.ArtifactPurpose
-	10, // 20: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	53, // 21: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	15, // 22: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	14, // 23: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	21, // 24: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	15, // 25: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	27, // 26: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	15, // 27: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	3,  // 28: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
-	15, // 29: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
-	12, // 30: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
-	5,  // 31: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	10, // 32: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	20, // 33: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	15, // 34: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	0,  // 35: llmos.v1.PublishArtifactRequest.kind:type_name -> llmos.v1.ArtifactKind
-	37, // 36: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	43, // 37: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	39, // 38: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	41, // 39: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	44, // 40: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	38, // 41: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
-	42, // 42: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	15, // 43: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	41, // 44: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	47, // 45: llmos.v1.ReadContentRequest.batch:type_name -> llmos.v1.BatchedRead
-	15, // 46: llmos.v1.BatchedRead.artifact:type_name -> llmos.v1.ArtifactRef
-	41, // 47: llmos.v1.BatchedRead.chunks:type_name -> llmos.v1.ContentRanges
-	43, // 48: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	49, // 49: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	38, // 50: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
-	39, // 51: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
-	44, // 52: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	52, // 53: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
-	58, // 54: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
-	6,  // 55: llmos.v1.ArtifactProvenance.purpose:type_name -> llmos.v1.ArtifactPurpose
-	56, // [56:56] is the sub-list for method output_type
-	56, // [56:56] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	15, // 4: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
+	55, // 5: llmos.v1.ArtifactVersion.store:type_name -> llmos.v1.ArtifactStoreStatus
+	14, // 6: llmos.v1.ArtifactVersion.origin:type_name -> llmos.v1.ArtifactOrigin
+	13, // 7: llmos.v1.ArtifactVersion.build_inputs:type_name -> llmos.v1.BuildInput
+	12, // 8: llmos.v1.ArtifactVersion.array_part:type_name -> llmos.v1.ArrayPart
+	56, // 9: llmos.v1.ArtifactVersion.site_part:type_name -> llmos.v1.SitePart
+	57, // 10: llmos.v1.ArtifactVersion.volume:type_name -> llmos.v1.VolumeState
+	11, // 11: llmos.v1.ArtifactVersion.image:type_name -> llmos.v1.ImageOrigin
+	58, // 12: llmos.v1.ArtifactOrigin.limit:type_name -> llmos.v1.RightsLimit
+	16, // 13: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	2,  // 14: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
+	3,  // 15: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	1,  // 16: llmos.v1.InputSpec.layout:type_name -> llmos.v1.InputLayout
+	4,  // 17: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	10, // 18: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	58, // 19: llmos.v1.PublishArtifact.limit:type_name -> llmos.v1.RightsLimit
+	6,  // 20: llmos.v1.PublishArtifact.purpose:type_name -> llmos.v1.ArtifactPurpose
+	10, // 21: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	54, // 22: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	16, // 23: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	15, // 24: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	22, // 25: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	16, // 26: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	28, // 27: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	16, // 28: llmos.v1.ResolveInputRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	3,  // 29: llmos.v1.ResolveInputRequest.use:type_name -> llmos.v1.InputUse
+	16, // 30: llmos.v1.ResolveInputResponse.artifact:type_name -> llmos.v1.ArtifactRef
+	13, // 31: llmos.v1.ResolveInputResponse.build_inputs:type_name -> llmos.v1.BuildInput
+	5,  // 32: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	10, // 33: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	21, // 34: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	16, // 35: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	0,  // 36: llmos.v1.PublishArtifactRequest.kind:type_name -> llmos.v1.ArtifactKind
+	38, // 37: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	44, // 38: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	40, // 39: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	42, // 40: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	45, // 41: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	39, // 42: llmos.v1.SendContentOutput.offer:type_name -> llmos.v1.DirectOffer
+	43, // 43: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	16, // 44: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	42, // 45: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	48, // 46: llmos.v1.ReadContentRequest.batch:type_name -> llmos.v1.BatchedRead
+	16, // 47: llmos.v1.BatchedRead.artifact:type_name -> llmos.v1.ArtifactRef
+	42, // 48: llmos.v1.BatchedRead.chunks:type_name -> llmos.v1.ContentRanges
+	44, // 49: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	50, // 50: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	39, // 51: llmos.v1.ContentPart.offer:type_name -> llmos.v1.DirectOffer
+	40, // 52: llmos.v1.FetchContentRequest.uploader:type_name -> llmos.v1.ContentUploader
+	45, // 53: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	53, // 54: llmos.v1.FetchProgress.hub_selection:type_name -> llmos.v1.HubSelection
+	59, // 55: llmos.v1.ArtifactProvenance.volume:type_name -> llmos.v1.VolumeProvenance
+	6,  // 56: llmos.v1.ArtifactProvenance.purpose:type_name -> llmos.v1.ArtifactPurpose
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -4872,17 +4964,17 @@ func file_llmos_v1_artifact_proto_init() {
 	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_store_proto_init()
 	file_llmos_v1_volume_state_proto_init()
-	file_llmos_v1_artifact_proto_msgTypes[31].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[32].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[35].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[36].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[43].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[44].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -4894,7 +4986,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   49,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

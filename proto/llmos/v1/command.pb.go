@@ -146,6 +146,7 @@ type Command struct {
 	//	*Command_ChangeSite
 	//	*Command_AdvanceRun
 	//	*Command_DeleteJobs
+	//	*Command_RecordImage
 	Op isCommand_Op `protobuf_oneof:"op"`
 	// The client that requested the command. Unset if the leader issued the command automatically or
 	// in response to a member's report. The state machine ignores this field.
@@ -677,6 +678,15 @@ func (x *Command) GetDeleteJobs() *DeleteJobs {
 	return nil
 }
 
+func (x *Command) GetRecordImage() *RecordImage {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecordImage); ok {
+			return x.RecordImage
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCaller() *Caller {
 	if x != nil {
 		return x.Caller
@@ -904,6 +914,10 @@ type Command_DeleteJobs struct {
 	DeleteJobs *DeleteJobs `protobuf:"bytes,3440,opt,name=delete_jobs,json=deleteJobs,proto3,oneof"`
 }
 
+type Command_RecordImage struct {
+	RecordImage *RecordImage `protobuf:"bytes,4200,opt,name=record_image,json=recordImage,proto3,oneof"`
+}
+
 func (*Command_InitCluster) isCommand_Op() {}
 
 func (*Command_SubmitJob) isCommand_Op() {}
@@ -1011,6 +1025,8 @@ func (*Command_ChangeSite) isCommand_Op() {}
 func (*Command_AdvanceRun) isCommand_Op() {}
 
 func (*Command_DeleteJobs) isCommand_Op() {}
+
+func (*Command_RecordImage) isCommand_Op() {}
 
 // ChangeJob updates a submitted job. For an array job, the update also applies to the unfinished
 // elements.
@@ -2076,7 +2092,7 @@ type TaskReport struct {
 	// bad_copy_node_ids.
 	ResumeFailed bool `protobuf:"varint,9,opt,name=resume_failed,json=resumeFailed,proto3" json:"resume_failed,omitempty"`
 	// With state ASSIGNED: the task is prepared and waits until all tasks of the attempt are
-	// prepared. Never written to the Raft log.
+	// prepared. Written to the Raft log only with an image to pin.
 	Ready bool `protobuf:"varint,10,opt,name=ready,proto3" json:"ready,omitempty"`
 	// With state FAILED: the cause was the node, the container runtime or the network, and not the
 	// task's program.
@@ -2087,8 +2103,8 @@ type TaskReport struct {
 	// With state RUNNING, for a service replica: the task's probes pass. The agent sends a new report
 	// whenever the value changes.
 	Answers bool `protobuf:"varint,60,opt,name=answers,proto3" json:"answers,omitempty"`
-	// For a container task with ready set, the image that the task will run. Never written to the
-	// Raft log.
+	// For a container task with ready set, the image that the task will run. The Raft log has the report
+	// only if it pins the image; see Job.images.
 	Image *FoundImage `protobuf:"bytes,250,opt,name=image,proto3" json:"image,omitempty"`
 	// With state RUNNING, for rank 0: the task's program can leave a failed attempt and wait for the
 	// next attempt without exiting. Warm spares are created only after this report.
@@ -4454,11 +4470,11 @@ var File_llmos_v1_command_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
+	"\x16llmos/v1/command.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x14llmos/v1/audit.proto\x1a\x18llmos/v1/gpu_usage.proto\x1a\x14llmos/v1/image.proto\x1a\x13llmos/v1/keys.proto\x1a\x15llmos/v1/limits.proto\x1a\x15llmos/v1/notify.proto\x1a\x13llmos/v1/pool.proto\x1a\x15llmos/v1/rights.proto\x1a\x15llmos/v1/secret.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/store.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/volume.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\"k\n" +
 	"\x05Entry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1a\n" +
 	"\bproposer\x18\x02 \x01(\tR\bproposer\x12-\n" +
-	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\xc3\x1c\n" +
+	"\bcommands\x18\x03 \x03(\v2\x11.llmos.v1.CommandR\bcommands\"\x86\x1d\n" +
 	"\aCommand\x12:\n" +
 	"\finit_cluster\x18\x01 \x01(\v2\x15.llmos.v1.InitClusterH\x00R\vinitCluster\x124\n" +
 	"\n" +
@@ -4532,7 +4548,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"advanceRun\x12>\n" +
 	"\vdelete_jobs\x18\xf0\x1a \x01(\v2\x14.llmos.v1.DeleteJobsB\x04\xc0\xf3\x18\n" +
 	"H\x00R\n" +
-	"deleteJobs\x12/\n" +
+	"deleteJobs\x12A\n" +
+	"\frecord_image\x18\xe8  \x01(\v2\x15.llmos.v1.RecordImageB\x04\xc0\xf3\x18\vH\x00R\vrecordImage\x12/\n" +
 	"\x06caller\x18\x90\x03 \x01(\v2\x10.llmos.v1.CallerB\x04\xc0\xf3\x18\x06R\x06callerB\x04\n" +
 	"\x02op\"f\n" +
 	"\tChangeJob\x12\x16\n" +
@@ -4892,61 +4909,62 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*ReportVolume)(nil),         // 66: llmos.v1.ReportVolume
 	(*ChangeSite)(nil),           // 67: llmos.v1.ChangeSite
 	(*AdvanceRun)(nil),           // 68: llmos.v1.AdvanceRun
-	(*Caller)(nil),               // 69: llmos.v1.Caller
-	(*JobChange)(nil),            // 70: llmos.v1.JobChange
-	(*ClusterMeta)(nil),          // 71: llmos.v1.ClusterMeta
-	(*KeyRing)(nil),              // 72: llmos.v1.KeyRing
-	(*JobSpec)(nil),              // 73: llmos.v1.JobSpec
-	(*RightsLimit)(nil),          // 74: llmos.v1.RightsLimit
-	(*StoredVersion)(nil),        // 75: llmos.v1.StoredVersion
-	(*Node)(nil),                 // 76: llmos.v1.Node
-	(NodeState)(0),               // 77: llmos.v1.NodeState
-	(EvictionKind)(0),            // 78: llmos.v1.EvictionKind
-	(*Claim)(nil),                // 79: llmos.v1.Claim
-	(*AccessKey)(nil),            // 80: llmos.v1.AccessKey
-	(*DeviceGrant)(nil),          // 81: llmos.v1.DeviceGrant
-	(TaskState)(0),               // 82: llmos.v1.TaskState
-	(*FoundImage)(nil),           // 83: llmos.v1.FoundImage
-	(EndKind)(0),                 // 84: llmos.v1.EndKind
-	(*MetricSummary)(nil),        // 85: llmos.v1.MetricSummary
-	(*WeightsReport)(nil),        // 86: llmos.v1.WeightsReport
-	(*GpuMeter)(nil),             // 87: llmos.v1.GpuMeter
-	(*TaskNetwork)(nil),          // 88: llmos.v1.TaskNetwork
-	(*JoinToken)(nil),            // 89: llmos.v1.JoinToken
-	(MemberRole)(0),              // 90: llmos.v1.MemberRole
-	(*ArtifactRef)(nil),          // 91: llmos.v1.ArtifactRef
-	(*Checkpoint)(nil),           // 92: llmos.v1.Checkpoint
-	(*DeletedJob)(nil),           // 93: llmos.v1.DeletedJob
-	(*Queue)(nil),                // 94: llmos.v1.Queue
-	(*SchedulerConfig)(nil),      // 95: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),          // 96: llmos.v1.Reservation
-	(*Drain)(nil),                // 97: llmos.v1.Drain
-	(*ResumePoint)(nil),          // 98: llmos.v1.ResumePoint
-	(*Fault)(nil),                // 99: llmos.v1.Fault
-	(*JobDeletion)(nil),          // 100: llmos.v1.JobDeletion
-	(*Job)(nil),                  // 101: llmos.v1.Job
-	(*Attempt)(nil),              // 102: llmos.v1.Attempt
-	(*Task)(nil),                 // 103: llmos.v1.Task
-	(*NodeAccount)(nil),          // 104: llmos.v1.NodeAccount
-	(*Allocation)(nil),           // 105: llmos.v1.Allocation
-	(*RequestRecord)(nil),        // 106: llmos.v1.RequestRecord
-	(*Event)(nil),                // 107: llmos.v1.Event
-	(*UsageDay)(nil),             // 108: llmos.v1.UsageDay
-	(*Artifact)(nil),             // 109: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),      // 110: llmos.v1.ArtifactVersion
-	(*Person)(nil),               // 111: llmos.v1.Person
-	(*AccessPolicy)(nil),         // 112: llmos.v1.AccessPolicy
-	(*Secret)(nil),               // 113: llmos.v1.Secret
-	(*Enrollment)(nil),           // 114: llmos.v1.Enrollment
-	(*Destination)(nil),          // 115: llmos.v1.Destination
-	(*Notification)(nil),         // 116: llmos.v1.Notification
-	(*NotifySettings)(nil),       // 117: llmos.v1.NotifySettings
-	(*Pool)(nil),                 // 118: llmos.v1.Pool
-	(*PoolHost)(nil),             // 119: llmos.v1.PoolHost
-	(*Volume)(nil),               // 120: llmos.v1.Volume
-	(*SiteRun)(nil),              // 121: llmos.v1.SiteRun
-	(*RemovedVolume)(nil),        // 122: llmos.v1.RemovedVolume
-	(*DeletedArtifacts)(nil),     // 123: llmos.v1.DeletedArtifacts
+	(*RecordImage)(nil),          // 69: llmos.v1.RecordImage
+	(*Caller)(nil),               // 70: llmos.v1.Caller
+	(*JobChange)(nil),            // 71: llmos.v1.JobChange
+	(*ClusterMeta)(nil),          // 72: llmos.v1.ClusterMeta
+	(*KeyRing)(nil),              // 73: llmos.v1.KeyRing
+	(*JobSpec)(nil),              // 74: llmos.v1.JobSpec
+	(*RightsLimit)(nil),          // 75: llmos.v1.RightsLimit
+	(*StoredVersion)(nil),        // 76: llmos.v1.StoredVersion
+	(*Node)(nil),                 // 77: llmos.v1.Node
+	(NodeState)(0),               // 78: llmos.v1.NodeState
+	(EvictionKind)(0),            // 79: llmos.v1.EvictionKind
+	(*Claim)(nil),                // 80: llmos.v1.Claim
+	(*AccessKey)(nil),            // 81: llmos.v1.AccessKey
+	(*DeviceGrant)(nil),          // 82: llmos.v1.DeviceGrant
+	(TaskState)(0),               // 83: llmos.v1.TaskState
+	(*FoundImage)(nil),           // 84: llmos.v1.FoundImage
+	(EndKind)(0),                 // 85: llmos.v1.EndKind
+	(*MetricSummary)(nil),        // 86: llmos.v1.MetricSummary
+	(*WeightsReport)(nil),        // 87: llmos.v1.WeightsReport
+	(*GpuMeter)(nil),             // 88: llmos.v1.GpuMeter
+	(*TaskNetwork)(nil),          // 89: llmos.v1.TaskNetwork
+	(*JoinToken)(nil),            // 90: llmos.v1.JoinToken
+	(MemberRole)(0),              // 91: llmos.v1.MemberRole
+	(*ArtifactRef)(nil),          // 92: llmos.v1.ArtifactRef
+	(*Checkpoint)(nil),           // 93: llmos.v1.Checkpoint
+	(*DeletedJob)(nil),           // 94: llmos.v1.DeletedJob
+	(*Queue)(nil),                // 95: llmos.v1.Queue
+	(*SchedulerConfig)(nil),      // 96: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),          // 97: llmos.v1.Reservation
+	(*Drain)(nil),                // 98: llmos.v1.Drain
+	(*ResumePoint)(nil),          // 99: llmos.v1.ResumePoint
+	(*Fault)(nil),                // 100: llmos.v1.Fault
+	(*JobDeletion)(nil),          // 101: llmos.v1.JobDeletion
+	(*Job)(nil),                  // 102: llmos.v1.Job
+	(*Attempt)(nil),              // 103: llmos.v1.Attempt
+	(*Task)(nil),                 // 104: llmos.v1.Task
+	(*NodeAccount)(nil),          // 105: llmos.v1.NodeAccount
+	(*Allocation)(nil),           // 106: llmos.v1.Allocation
+	(*RequestRecord)(nil),        // 107: llmos.v1.RequestRecord
+	(*Event)(nil),                // 108: llmos.v1.Event
+	(*UsageDay)(nil),             // 109: llmos.v1.UsageDay
+	(*Artifact)(nil),             // 110: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),      // 111: llmos.v1.ArtifactVersion
+	(*Person)(nil),               // 112: llmos.v1.Person
+	(*AccessPolicy)(nil),         // 113: llmos.v1.AccessPolicy
+	(*Secret)(nil),               // 114: llmos.v1.Secret
+	(*Enrollment)(nil),           // 115: llmos.v1.Enrollment
+	(*Destination)(nil),          // 116: llmos.v1.Destination
+	(*Notification)(nil),         // 117: llmos.v1.Notification
+	(*NotifySettings)(nil),       // 118: llmos.v1.NotifySettings
+	(*Pool)(nil),                 // 119: llmos.v1.Pool
+	(*PoolHost)(nil),             // 120: llmos.v1.PoolHost
+	(*Volume)(nil),               // 121: llmos.v1.Volume
+	(*SiteRun)(nil),              // 122: llmos.v1.SiteRun
+	(*RemovedVolume)(nil),        // 123: llmos.v1.RemovedVolume
+	(*DeletedArtifacts)(nil),     // 124: llmos.v1.DeletedArtifacts
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,   // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -5004,89 +5022,90 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	67,  // 52: llmos.v1.Command.change_site:type_name -> llmos.v1.ChangeSite
 	68,  // 53: llmos.v1.Command.advance_run:type_name -> llmos.v1.AdvanceRun
 	24,  // 54: llmos.v1.Command.delete_jobs:type_name -> llmos.v1.DeleteJobs
-	69,  // 55: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
-	70,  // 56: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
-	71,  // 57: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
-	72,  // 58: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
-	73,  // 59: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	74,  // 60: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
-	75,  // 61: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
-	76,  // 62: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	77,  // 63: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14,  // 64: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12,  // 65: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13,  // 66: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	78,  // 67: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	79,  // 68: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15,  // 69: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	14,  // 70: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
-	80,  // 71: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
-	81,  // 72: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17,  // 73: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	82,  // 74: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	83,  // 75: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	84,  // 76: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
-	85,  // 77: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
-	86,  // 78: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
-	87,  // 79: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
-	88,  // 80: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
-	89,  // 81: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	90,  // 82: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	91,  // 83: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
-	23,  // 84: llmos.v1.Collect.low_disk_jobs:type_name -> llmos.v1.LowDiskJob
-	22,  // 85: llmos.v1.Collect.low_disk_copies:type_name -> llmos.v1.LowDiskCopy
-	92,  // 86: llmos.v1.LowDiskCopy.content:type_name -> llmos.v1.Checkpoint
-	93,  // 87: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
-	94,  // 88: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	95,  // 89: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	96,  // 90: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	97,  // 91: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	92,  // 92: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	92,  // 93: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	98,  // 94: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	99,  // 95: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	38,  // 96: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	99,  // 97: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	100, // 98: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
-	99,  // 99: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	71,  // 100: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	101, // 101: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	102, // 102: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	103, // 103: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	76,  // 104: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	104, // 105: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	105, // 106: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	94,  // 107: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	89,  // 108: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	106, // 109: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	107, // 110: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	41,  // 111: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	108, // 112: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	96,  // 113: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	95,  // 114: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	92,  // 115: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	109, // 116: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	110, // 117: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	80,  // 118: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	111, // 119: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	112, // 120: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	113, // 121: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	114, // 122: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
-	115, // 123: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
-	116, // 124: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
-	117, // 125: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
-	118, // 126: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
-	119, // 127: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
-	120, // 128: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
-	121, // 129: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
-	93,  // 130: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
-	122, // 131: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
-	123, // 132: llmos.v1.SnapshotRecord.deleted_artifacts:type_name -> llmos.v1.DeletedArtifacts
-	133, // [133:133] is the sub-list for method output_type
-	133, // [133:133] is the sub-list for method input_type
-	133, // [133:133] is the sub-list for extension type_name
-	133, // [133:133] is the sub-list for extension extendee
-	0,   // [0:133] is the sub-list for field type_name
+	69,  // 55: llmos.v1.Command.record_image:type_name -> llmos.v1.RecordImage
+	70,  // 56: llmos.v1.Command.caller:type_name -> llmos.v1.Caller
+	71,  // 57: llmos.v1.ChangeJob.change:type_name -> llmos.v1.JobChange
+	72,  // 58: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
+	73,  // 59: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
+	74,  // 60: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
+	75,  // 61: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	76,  // 62: llmos.v1.SubmitJob.stored:type_name -> llmos.v1.StoredVersion
+	77,  // 63: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	78,  // 64: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14,  // 65: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12,  // 66: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13,  // 67: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	79,  // 68: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	80,  // 69: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15,  // 70: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	14,  // 71: llmos.v1.GangPlacement.replicas:type_name -> llmos.v1.GangPlacement
+	81,  // 72: llmos.v1.GangPlacement.service_key:type_name -> llmos.v1.AccessKey
+	82,  // 73: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17,  // 74: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	83,  // 75: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	84,  // 76: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	85,  // 77: llmos.v1.TaskReport.end_kind:type_name -> llmos.v1.EndKind
+	86,  // 78: llmos.v1.TaskReport.metrics:type_name -> llmos.v1.MetricSummary
+	87,  // 79: llmos.v1.TaskReport.weights:type_name -> llmos.v1.WeightsReport
+	88,  // 80: llmos.v1.TaskReport.gpu_meter:type_name -> llmos.v1.GpuMeter
+	89,  // 81: llmos.v1.TaskReport.network:type_name -> llmos.v1.TaskNetwork
+	90,  // 82: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	91,  // 83: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	92,  // 84: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	23,  // 85: llmos.v1.Collect.low_disk_jobs:type_name -> llmos.v1.LowDiskJob
+	22,  // 86: llmos.v1.Collect.low_disk_copies:type_name -> llmos.v1.LowDiskCopy
+	93,  // 87: llmos.v1.LowDiskCopy.content:type_name -> llmos.v1.Checkpoint
+	94,  // 88: llmos.v1.DeleteJobs.jobs:type_name -> llmos.v1.DeletedJob
+	95,  // 89: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	96,  // 90: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	97,  // 91: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	98,  // 92: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	93,  // 93: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	93,  // 94: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	99,  // 95: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	100, // 96: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	38,  // 97: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	100, // 98: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	101, // 99: llmos.v1.Result.deletions:type_name -> llmos.v1.JobDeletion
+	100, // 100: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	72,  // 101: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	102, // 102: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	103, // 103: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	104, // 104: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	77,  // 105: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	105, // 106: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	106, // 107: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	95,  // 108: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	90,  // 109: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	107, // 110: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	108, // 111: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	41,  // 112: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	109, // 113: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	97,  // 114: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	96,  // 115: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	93,  // 116: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	110, // 117: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	111, // 118: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	81,  // 119: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	112, // 120: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	113, // 121: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	114, // 122: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	115, // 123: llmos.v1.SnapshotRecord.enrollment:type_name -> llmos.v1.Enrollment
+	116, // 124: llmos.v1.SnapshotRecord.destination:type_name -> llmos.v1.Destination
+	117, // 125: llmos.v1.SnapshotRecord.notification:type_name -> llmos.v1.Notification
+	118, // 126: llmos.v1.SnapshotRecord.notify_settings:type_name -> llmos.v1.NotifySettings
+	119, // 127: llmos.v1.SnapshotRecord.pool:type_name -> llmos.v1.Pool
+	120, // 128: llmos.v1.SnapshotRecord.pool_host:type_name -> llmos.v1.PoolHost
+	121, // 129: llmos.v1.SnapshotRecord.volume:type_name -> llmos.v1.Volume
+	122, // 130: llmos.v1.SnapshotRecord.site_run:type_name -> llmos.v1.SiteRun
+	94,  // 131: llmos.v1.SnapshotRecord.deleted_job:type_name -> llmos.v1.DeletedJob
+	123, // 132: llmos.v1.SnapshotRecord.removed_volume:type_name -> llmos.v1.RemovedVolume
+	124, // 133: llmos.v1.SnapshotRecord.deleted_artifacts:type_name -> llmos.v1.DeletedArtifacts
+	134, // [134:134] is the sub-list for method output_type
+	134, // [134:134] is the sub-list for method input_type
+	134, // [134:134] is the sub-list for extension type_name
+	134, // [134:134] is the sub-list for extension extendee
+	0,   // [0:134] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }
@@ -5098,6 +5117,7 @@ func file_llmos_v1_command_proto_init() {
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_audit_proto_init()
 	file_llmos_v1_gpu_usage_proto_init()
+	file_llmos_v1_image_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_notify_proto_init()
@@ -5168,6 +5188,7 @@ func file_llmos_v1_command_proto_init() {
 		(*Command_ChangeSite)(nil),
 		(*Command_AdvanceRun)(nil),
 		(*Command_DeleteJobs)(nil),
+		(*Command_RecordImage)(nil),
 	}
 	file_llmos_v1_command_proto_msgTypes[40].OneofWrappers = []any{
 		(*SnapshotRecord_Cluster)(nil),

@@ -197,11 +197,12 @@ func (x *ChangeSecrets) GetUser() string {
 type SetSecretRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "~" selects the caller's personal secrets. No queue can have that name.
-	Queue         string `protobuf:"bytes,480,opt,name=queue,proto3" json:"queue,omitempty"`
-	Name          string `protobuf:"bytes,481,opt,name=name,proto3" json:"name,omitempty"`
-	Value         []byte `protobuf:"bytes,482,opt,name=value,proto3" json:"value,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Queue           string `protobuf:"bytes,480,opt,name=queue,proto3" json:"queue,omitempty"`
+	Name            string `protobuf:"bytes,481,opt,name=name,proto3" json:"name,omitempty"`
+	Value           []byte `protobuf:"bytes,482,opt,name=value,proto3" json:"value,omitempty"`
+	KeepOtherLogins bool   `protobuf:"varint,4200,opt,name=keep_other_logins,json=keepOtherLogins,proto3" json:"keep_other_logins,omitempty"` // For the secret registry-auth: keep the logins for the registries that value lacks.
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SetSecretRequest) Reset() {
@@ -253,6 +254,13 @@ func (x *SetSecretRequest) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *SetSecretRequest) GetKeepOtherLogins() bool {
+	if x != nil {
+		return x.KeepOtherLogins
+	}
+	return false
 }
 
 type SetSecretResponse struct {
@@ -642,10 +650,11 @@ func (x *GetSecretsRequest) GetEpoch() uint64 {
 }
 
 type GetSecretsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Values        []*SecretValue         `protobuf:"bytes,480,rep,name=values,proto3" json:"values,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Values         []*SecretValue         `protobuf:"bytes,480,rep,name=values,proto3" json:"values,omitempty"`
+	RegistryLogins []byte                 `protobuf:"bytes,4200,opt,name=registry_logins,json=registryLogins,proto3" json:"registry_logins,omitempty"` // The secret registry-auth, if the task may pull images.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetSecretsResponse) Reset() {
@@ -681,6 +690,13 @@ func (*GetSecretsResponse) Descriptor() ([]byte, []int) {
 func (x *GetSecretsResponse) GetValues() []*SecretValue {
 	if x != nil {
 		return x.Values
+	}
+	return nil
+}
+
+func (x *GetSecretsResponse) GetRegistryLogins() []byte {
+	if x != nil {
+		return x.RegistryLogins
 	}
 	return nil
 }
@@ -772,12 +788,13 @@ const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\fremove_queue\x18\xe1\x03 \x01(\tR\vremoveQueue\x12 \n" +
 	"\vremove_name\x18\xe2\x03 \x01(\tR\n" +
 	"removeName\x12\x13\n" +
-	"\x04user\x18\xe3\x03 \x01(\tR\x04user\"o\n" +
+	"\x04user\x18\xe3\x03 \x01(\tR\x04user\"\x9c\x01\n" +
 	"\x10SetSecretRequest\x12\x1c\n" +
 	"\x05queue\x18\xe0\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x05queue\x12\x1a\n" +
 	"\x04name\x18\xe1\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x04name\x12!\n" +
 	"\x05value\x18\xe2\x03 \x01(\fB\n" +
-	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\x05value\"k\n" +
+	"\xc0\x8c\x19\x01\x80\x99\x19\x80\x80@R\x05value\x12+\n" +
+	"\x11keep_other_logins\x18\xe8  \x01(\bR\x0fkeepOtherLogins\"k\n" +
 	"\x11SetSecretResponse\x12\x19\n" +
 	"\aversion\x18\xe0\x03 \x01(\x04R\aversion\x12\x15\n" +
 	"\x05index\x18\xe1\x03 \x01(\x04R\x05index\x12$\n" +
@@ -801,9 +818,10 @@ const file_llmos_v1_secret_proto_rawDesc = "" +
 	"\x05index\x18\xe0\x03 \x01(\x04R\x05index\"K\n" +
 	"\x11GetSecretsRequest\x12\x1f\n" +
 	"\atask_id\x18\xe0\x03 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x15\n" +
-	"\x05epoch\x18\xe1\x03 \x01(\x04R\x05epoch\"D\n" +
+	"\x05epoch\x18\xe1\x03 \x01(\x04R\x05epoch\"t\n" +
 	"\x12GetSecretsResponse\x12.\n" +
-	"\x06values\x18\xe0\x03 \x03(\v2\x15.llmos.v1.SecretValueR\x06values\"g\n" +
+	"\x06values\x18\xe0\x03 \x03(\v2\x15.llmos.v1.SecretValueR\x06values\x12.\n" +
+	"\x0fregistry_logins\x18\xe8  \x01(\fB\x04\xc0\x8c\x19\x01R\x0eregistryLogins\"g\n" +
 	"\vSecretValue\x12\x13\n" +
 	"\x04name\x18\xe0\x03 \x01(\tR\x04name\x12\x1b\n" +
 	"\x05value\x18\xe1\x03 \x01(\fB\x04\xc0\x8c\x19\x01R\x05value\x12\x11\n" +

@@ -1889,9 +1889,10 @@ type Assignment struct {
 	// Set for a replica of a service. Defines the health probe of the replica's first task. The other
 	// tasks count as healthy while running.
 	Service *ServiceSpec `protobuf:"bytes,75,opt,name=service,proto3" json:"service,omitempty"`
-	// With hold: the container image that another rank resolved, which this task must also use. If
-	// unset, the task keeps the current image.
-	Image *FoundImage `protobuf:"bytes,250,opt,name=image,proto3" json:"image,omitempty"`
+	// The image that the job has pinned for the task's role. A held task that has resolved another image must not start.
+	Image             *FoundImage    `protobuf:"bytes,250,opt,name=image,proto3" json:"image,omitempty"`
+	HasRegistryLogins bool           `protobuf:"varint,4200,opt,name=has_registry_logins,json=hasRegistryLogins,proto3" json:"has_registry_logins,omitempty"` // GetSecrets returns registry logins for the task.
+	ImageContent      *AssignedInput `protobuf:"bytes,4201,opt,name=image_content,json=imageContent,proto3" json:"image_content,omitempty"`                   // If set, the task runs this imported image in the agent's own sandbox.
 	// Devices allocated to the attempt's other tasks on this node. Ranks need these devices for
 	// peer-to-peer memory access.
 	NeighbourDevices []string `protobuf:"bytes,190,rep,name=neighbour_devices,json=neighbourDevices,proto3" json:"neighbour_devices,omitempty"`
@@ -2141,6 +2142,20 @@ func (x *Assignment) GetService() *ServiceSpec {
 func (x *Assignment) GetImage() *FoundImage {
 	if x != nil {
 		return x.Image
+	}
+	return nil
+}
+
+func (x *Assignment) GetHasRegistryLogins() bool {
+	if x != nil {
+		return x.HasRegistryLogins
+	}
+	return false
+}
+
+func (x *Assignment) GetImageContent() *AssignedInput {
+	if x != nil {
+		return x.ImageContent
 	}
 	return nil
 }
@@ -5394,7 +5409,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x15llmos/v1/volume.proto\x1a\x1bllmos/v1/volume_state.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/hooks.proto\x1a\x1ellmos/v1/checkpoint_tree.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x14llmos/v1/image.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x16llmos/v1/removal.proto\x1a\x17llmos/v1/selftest.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/service.proto\x1a\x14llmos/v1/store.proto\x1a\x17llmos/v1/transfer.proto\x1a\x15llmos/v1/volume.proto\x1a\x1bllmos/v1/volume_state.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\x1a\x16llmos/v1/weights.proto\".\n" +
 	"\x0fCallBackRequest\x12\x1b\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -5526,7 +5541,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\apartial\x18\xf0\x15 \x01(\bR\apartialJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xfd\x13\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xed\x14\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -5558,7 +5573,9 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tarray_min\x18\xaa\x01 \x01(\x05R\barrayMin\x12\x1c\n" +
 	"\tarray_max\x18\xab\x01 \x01(\x05R\barrayMax\x12/\n" +
 	"\aservice\x18K \x01(\v2\x15.llmos.v1.ServiceSpecR\aservice\x12+\n" +
-	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageR\x05image\x12,\n" +
+	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageR\x05image\x12/\n" +
+	"\x13has_registry_logins\x18\xe8  \x01(\bR\x11hasRegistryLogins\x12=\n" +
+	"\rimage_content\x18\xe9  \x01(\v2\x17.llmos.v1.AssignedInputR\fimageContent\x12,\n" +
 	"\x11neighbour_devices\x18\xbe\x01 \x03(\tR\x10neighbourDevices\x121\n" +
 	"\anetwork\x18\x88\x04 \x01(\x0e2\x16.llmos.v1.NetworkReachR\anetwork\x12\x1d\n" +
 	"\treachable\x18\x89\x04 \x03(\tR\treachable\x12\x15\n" +
@@ -5851,7 +5868,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x10AUTO_METRICS_ACT\x10\x032\xb3\x01\n" +
 	"\x0eSessionService\x12N\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12Q\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\x90\x12\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse\"\x0e\xe2\x92\x19\x02\b\x03\xea\x92\x19\x04\b\x01\x10\x042\xee\x12\n" +
 	"\fAgentService\x12K\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12E\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04(\x010\x01\x12N\n" +
@@ -5865,7 +5882,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0fStoreSavedFiles\x12 .llmos.v1.StoreSavedFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
 	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12c\n" +
 	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12X\n" +
-	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12W\n" +
+	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12\\\n" +
+	"\vImportImage\x12\x1c.llmos.v1.ImportImageRequest\x1a\x1d.llmos.v1.ImportImageProgress\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x040\x01\x12W\n" +
 	"\n" +
 	"UploadPart\x12\x1b.llmos.v1.UploadPartRequest\x1a\x1c.llmos.v1.UploadPartResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12]\n" +
 	"\fCommitUpload\x12\x1d.llmos.v1.CommitUploadRequest\x1a\x1e.llmos.v1.CommitUploadResponse\"\x0e\xe2\x92\x19\x02\b\x06\xea\x92\x19\x04\b\x01\x10\x04\x12R\n" +
@@ -6023,31 +6041,33 @@ var file_llmos_v1_session_proto_goTypes = []any{
 	(*StatContentRequest)(nil),        // 116: llmos.v1.StatContentRequest
 	(*ListQuarantineRequest)(nil),     // 117: llmos.v1.ListQuarantineRequest
 	(*FetchContentRequest)(nil),       // 118: llmos.v1.FetchContentRequest
-	(*UploadPartRequest)(nil),         // 119: llmos.v1.UploadPartRequest
-	(*CommitUploadRequest)(nil),       // 120: llmos.v1.CommitUploadRequest
-	(*FindStoredRequest)(nil),         // 121: llmos.v1.FindStoredRequest
-	(*ListManagedRequest)(nil),        // 122: llmos.v1.ListManagedRequest
-	(*DeleteManagedRequest)(nil),      // 123: llmos.v1.DeleteManagedRequest
-	(*ExtractWeightsRequest)(nil),     // 124: llmos.v1.ExtractWeightsRequest
-	(*TestNodeRequest)(nil),           // 125: llmos.v1.TestNodeRequest
-	(*RunNodeHookRequest)(nil),        // 126: llmos.v1.RunNodeHookRequest
-	(*ExecOutput)(nil),                // 127: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),             // 128: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),        // 129: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),         // 130: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),               // 131: llmos.v1.ContentPart
-	(*ProbeDirectoryResponse)(nil),    // 132: llmos.v1.ProbeDirectoryResponse
-	(*StoreWrittenFilesResponse)(nil), // 133: llmos.v1.StoreWrittenFilesResponse
-	(*ContentStat)(nil),               // 134: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil),    // 135: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),             // 136: llmos.v1.FetchProgress
-	(*UploadPartResponse)(nil),        // 137: llmos.v1.UploadPartResponse
-	(*CommitUploadResponse)(nil),      // 138: llmos.v1.CommitUploadResponse
-	(*ListManagedResponse)(nil),       // 139: llmos.v1.ListManagedResponse
-	(*DeleteManagedResponse)(nil),     // 140: llmos.v1.DeleteManagedResponse
-	(*ExtractWeightsResponse)(nil),    // 141: llmos.v1.ExtractWeightsResponse
-	(*TestNodeResponse)(nil),          // 142: llmos.v1.TestNodeResponse
-	(*RunNodeHookResponse)(nil),       // 143: llmos.v1.RunNodeHookResponse
+	(*ImportImageRequest)(nil),        // 119: llmos.v1.ImportImageRequest
+	(*UploadPartRequest)(nil),         // 120: llmos.v1.UploadPartRequest
+	(*CommitUploadRequest)(nil),       // 121: llmos.v1.CommitUploadRequest
+	(*FindStoredRequest)(nil),         // 122: llmos.v1.FindStoredRequest
+	(*ListManagedRequest)(nil),        // 123: llmos.v1.ListManagedRequest
+	(*DeleteManagedRequest)(nil),      // 124: llmos.v1.DeleteManagedRequest
+	(*ExtractWeightsRequest)(nil),     // 125: llmos.v1.ExtractWeightsRequest
+	(*TestNodeRequest)(nil),           // 126: llmos.v1.TestNodeRequest
+	(*RunNodeHookRequest)(nil),        // 127: llmos.v1.RunNodeHookRequest
+	(*ExecOutput)(nil),                // 128: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 129: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 130: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 131: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 132: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 133: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 134: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 135: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 136: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 137: llmos.v1.FetchProgress
+	(*ImportImageProgress)(nil),       // 138: llmos.v1.ImportImageProgress
+	(*UploadPartResponse)(nil),        // 139: llmos.v1.UploadPartResponse
+	(*CommitUploadResponse)(nil),      // 140: llmos.v1.CommitUploadResponse
+	(*ListManagedResponse)(nil),       // 141: llmos.v1.ListManagedResponse
+	(*DeleteManagedResponse)(nil),     // 142: llmos.v1.DeleteManagedResponse
+	(*ExtractWeightsResponse)(nil),    // 143: llmos.v1.ExtractWeightsResponse
+	(*TestNodeResponse)(nil),          // 144: llmos.v1.TestNodeResponse
+	(*RunNodeHookResponse)(nil),       // 145: llmos.v1.RunNodeHookResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	5,   // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -6107,123 +6127,126 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	92,  // 54: llmos.v1.Assignment.outputs:type_name -> llmos.v1.OutputSpec
 	93,  // 55: llmos.v1.Assignment.service:type_name -> llmos.v1.ServiceSpec
 	94,  // 56: llmos.v1.Assignment.image:type_name -> llmos.v1.FoundImage
-	95,  // 57: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
-	96,  // 58: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
-	39,  // 59: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
-	37,  // 60: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
-	38,  // 61: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
-	19,  // 62: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
-	66,  // 63: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
-	32,  // 64: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
-	35,  // 65: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
-	1,   // 66: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
-	97,  // 67: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
-	29,  // 68: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
-	26,  // 69: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
-	41,  // 70: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
-	25,  // 71: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
-	92,  // 72: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
-	23,  // 73: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
-	22,  // 74: llmos.v1.Assignment.guard:type_name -> llmos.v1.ReplicaGuard
-	24,  // 75: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
-	19,  // 76: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
-	98,  // 77: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
-	19,  // 78: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
-	99,  // 79: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
-	19,  // 80: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
-	28,  // 81: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
-	38,  // 82: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
-	100, // 83: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
-	41,  // 84: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
-	91,  // 85: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
-	43,  // 86: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
-	20,  // 87: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
-	33,  // 88: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
-	34,  // 89: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
-	101, // 90: llmos.v1.PortForward.guard:type_name -> llmos.v1.GuardAccess
-	36,  // 91: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
-	36,  // 92: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
-	102, // 93: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
-	19,  // 94: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
-	19,  // 95: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	103, // 96: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
-	104, // 97: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
-	42,  // 98: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
-	20,  // 99: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
-	70,  // 100: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	48,  // 101: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	105, // 102: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	106, // 103: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	107, // 104: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	4,   // 105: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	2,   // 106: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	56,  // 107: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	108, // 108: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	109, // 109: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	110, // 110: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	111, // 111: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	112, // 112: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	113, // 113: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
-	114, // 114: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
-	115, // 115: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
-	116, // 116: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	117, // 117: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	118, // 118: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	119, // 119: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
-	120, // 120: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
-	121, // 121: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
-	122, // 122: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
-	123, // 123: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
-	124, // 124: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
-	50,  // 125: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	52,  // 126: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	54,  // 127: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	125, // 128: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	126, // 129: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
-	47,  // 130: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	30,  // 131: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
-	45,  // 132: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	60,  // 133: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	62,  // 134: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	63,  // 135: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	58,  // 136: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
-	10,  // 137: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	3,   // 138: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	57,  // 139: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	127, // 140: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	128, // 141: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	129, // 142: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	130, // 143: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	131, // 144: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	132, // 145: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
-	133, // 146: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	133, // 147: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
-	134, // 148: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	135, // 149: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	136, // 150: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	137, // 151: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
-	138, // 152: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
-	85,  // 153: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
-	139, // 154: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
-	140, // 155: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
-	141, // 156: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
-	51,  // 157: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	53,  // 158: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	55,  // 159: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	142, // 160: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	143, // 161: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
-	49,  // 162: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	31,  // 163: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
-	46,  // 164: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	61,  // 165: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	64,  // 166: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	64,  // 167: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	59,  // 168: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
-	137, // [137:169] is the sub-list for method output_type
-	105, // [105:137] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	40,  // 57: llmos.v1.Assignment.image_content:type_name -> llmos.v1.AssignedInput
+	95,  // 58: llmos.v1.Assignment.network:type_name -> llmos.v1.NetworkReach
+	96,  // 59: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
+	39,  // 60: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
+	37,  // 61: llmos.v1.Assignment.group:type_name -> llmos.v1.RankGroup
+	38,  // 62: llmos.v1.Assignment.role_addresses:type_name -> llmos.v1.RoleAddresses
+	19,  // 63: llmos.v1.Assignment.resume_parts:type_name -> llmos.v1.Holding
+	66,  // 64: llmos.v1.Assignment.parameters:type_name -> llmos.v1.Assignment.ParametersEntry
+	32,  // 65: llmos.v1.Assignment.services:type_name -> llmos.v1.ServiceAccess
+	35,  // 66: llmos.v1.Assignment.weights:type_name -> llmos.v1.AssignedWeights
+	1,   // 67: llmos.v1.Assignment.auto_metrics:type_name -> llmos.v1.AutoMetrics
+	97,  // 68: llmos.v1.Assignment.hooks:type_name -> llmos.v1.HookContext
+	29,  // 69: llmos.v1.Assignment.gang_list:type_name -> llmos.v1.GangListRef
+	26,  // 70: llmos.v1.Assignment.peer_hosts:type_name -> llmos.v1.PeerHosts
+	41,  // 71: llmos.v1.Assignment.array_outputs:type_name -> llmos.v1.ArrayOutput
+	25,  // 72: llmos.v1.Assignment.volumes:type_name -> llmos.v1.AssignedVolume
+	92,  // 73: llmos.v1.Assignment.output_parts:type_name -> llmos.v1.OutputSpec
+	23,  // 74: llmos.v1.Assignment.output_merge:type_name -> llmos.v1.OutputMerge
+	22,  // 75: llmos.v1.Assignment.guard:type_name -> llmos.v1.ReplicaGuard
+	24,  // 76: llmos.v1.OutputMerge.parts:type_name -> llmos.v1.OutputPart
+	19,  // 77: llmos.v1.OutputPart.content:type_name -> llmos.v1.Holding
+	98,  // 78: llmos.v1.AssignedVolume.definition:type_name -> llmos.v1.VolumeDefinition
+	19,  // 79: llmos.v1.AssignedVolume.content:type_name -> llmos.v1.Holding
+	99,  // 80: llmos.v1.AssignedVolume.workspace:type_name -> llmos.v1.JobSpec
+	19,  // 81: llmos.v1.GangList.resume_parts:type_name -> llmos.v1.Holding
+	28,  // 82: llmos.v1.GangList.peers:type_name -> llmos.v1.FrameworkPeers
+	38,  // 83: llmos.v1.GangList.role_addresses:type_name -> llmos.v1.RoleAddresses
+	100, // 84: llmos.v1.GangList.lost_resume:type_name -> llmos.v1.ResumePoint
+	41,  // 85: llmos.v1.GangList.array_outputs:type_name -> llmos.v1.ArrayOutput
+	91,  // 86: llmos.v1.FrameworkPeers.framework:type_name -> llmos.v1.Framework
+	43,  // 87: llmos.v1.FrameworkPeers.peers:type_name -> llmos.v1.Peer
+	20,  // 88: llmos.v1.GangListRef.source:type_name -> llmos.v1.CheckpointSource
+	33,  // 89: llmos.v1.ServiceAccess.services:type_name -> llmos.v1.ServiceAddresses
+	34,  // 90: llmos.v1.ServiceAccess.forwards:type_name -> llmos.v1.PortForward
+	101, // 91: llmos.v1.PortForward.guard:type_name -> llmos.v1.GuardAccess
+	36,  // 92: llmos.v1.AssignedWeights.target:type_name -> llmos.v1.HeldWeights
+	36,  // 93: llmos.v1.AssignedWeights.next:type_name -> llmos.v1.HeldWeights
+	102, // 94: llmos.v1.HeldWeights.version:type_name -> llmos.v1.WeightVersion
+	19,  // 95: llmos.v1.HeldWeights.content:type_name -> llmos.v1.Holding
+	19,  // 96: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
+	103, // 97: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	104, // 98: llmos.v1.AssignedInput.layout:type_name -> llmos.v1.InputLayout
+	42,  // 99: llmos.v1.ArrayOutput.parts:type_name -> llmos.v1.ArrayOutputPart
+	20,  // 100: llmos.v1.ArrayOutput.sources:type_name -> llmos.v1.CheckpointSource
+	70,  // 101: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	48,  // 102: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	105, // 103: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	106, // 104: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	107, // 105: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	4,   // 106: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	2,   // 107: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	56,  // 108: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	108, // 109: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	109, // 110: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	110, // 111: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	111, // 112: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	112, // 113: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	113, // 114: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	114, // 115: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	115, // 116: llmos.v1.AgentService.StoreSavedFiles:input_type -> llmos.v1.StoreSavedFilesRequest
+	116, // 117: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	117, // 118: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	118, // 119: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	119, // 120: llmos.v1.AgentService.ImportImage:input_type -> llmos.v1.ImportImageRequest
+	120, // 121: llmos.v1.AgentService.UploadPart:input_type -> llmos.v1.UploadPartRequest
+	121, // 122: llmos.v1.AgentService.CommitUpload:input_type -> llmos.v1.CommitUploadRequest
+	122, // 123: llmos.v1.AgentService.FindStored:input_type -> llmos.v1.FindStoredRequest
+	123, // 124: llmos.v1.AgentService.ListManaged:input_type -> llmos.v1.ListManagedRequest
+	124, // 125: llmos.v1.AgentService.DeleteManaged:input_type -> llmos.v1.DeleteManagedRequest
+	125, // 126: llmos.v1.AgentService.ExtractWeights:input_type -> llmos.v1.ExtractWeightsRequest
+	50,  // 127: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	52,  // 128: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	54,  // 129: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	126, // 130: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	127, // 131: llmos.v1.AgentService.RunNodeHook:input_type -> llmos.v1.RunNodeHookRequest
+	47,  // 132: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	30,  // 133: llmos.v1.AgentService.GetGangList:input_type -> llmos.v1.GangListRequest
+	45,  // 134: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	60,  // 135: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	62,  // 136: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	63,  // 137: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	58,  // 138: llmos.v1.JoinService.FindServers:input_type -> llmos.v1.FindServersRequest
+	10,  // 139: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	3,   // 140: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	57,  // 141: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	128, // 142: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	129, // 143: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	130, // 144: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	131, // 145: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	132, // 146: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	133, // 147: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	134, // 148: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	134, // 149: llmos.v1.AgentService.StoreSavedFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	135, // 150: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	136, // 151: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	137, // 152: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	138, // 153: llmos.v1.AgentService.ImportImage:output_type -> llmos.v1.ImportImageProgress
+	139, // 154: llmos.v1.AgentService.UploadPart:output_type -> llmos.v1.UploadPartResponse
+	140, // 155: llmos.v1.AgentService.CommitUpload:output_type -> llmos.v1.CommitUploadResponse
+	85,  // 156: llmos.v1.AgentService.FindStored:output_type -> llmos.v1.StoredVersion
+	141, // 157: llmos.v1.AgentService.ListManaged:output_type -> llmos.v1.ListManagedResponse
+	142, // 158: llmos.v1.AgentService.DeleteManaged:output_type -> llmos.v1.DeleteManagedResponse
+	143, // 159: llmos.v1.AgentService.ExtractWeights:output_type -> llmos.v1.ExtractWeightsResponse
+	51,  // 160: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	53,  // 161: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	55,  // 162: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	144, // 163: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	145, // 164: llmos.v1.AgentService.RunNodeHook:output_type -> llmos.v1.RunNodeHookResponse
+	49,  // 165: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	31,  // 166: llmos.v1.AgentService.GetGangList:output_type -> llmos.v1.EncodedGangList
+	46,  // 167: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	61,  // 168: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	64,  // 169: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	64,  // 170: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	59,  // 171: llmos.v1.JoinService.FindServers:output_type -> llmos.v1.FindServersResponse
+	139, // [139:172] is the sub-list for method output_type
+	106, // [106:139] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -6240,6 +6263,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_command_proto_init()
 	file_llmos_v1_interactive_proto_init()
+	file_llmos_v1_image_proto_init()
 	file_llmos_v1_keys_proto_init()
 	file_llmos_v1_recovery_proto_init()
 	file_llmos_v1_removal_proto_init()

@@ -181,6 +181,7 @@ const (
 	AgentService_StatContent_FullMethodName       = "/llmos.v1.AgentService/StatContent"
 	AgentService_ListQuarantine_FullMethodName    = "/llmos.v1.AgentService/ListQuarantine"
 	AgentService_FetchContent_FullMethodName      = "/llmos.v1.AgentService/FetchContent"
+	AgentService_ImportImage_FullMethodName       = "/llmos.v1.AgentService/ImportImage"
 	AgentService_UploadPart_FullMethodName        = "/llmos.v1.AgentService/UploadPart"
 	AgentService_CommitUpload_FullMethodName      = "/llmos.v1.AgentService/CommitUpload"
 	AgentService_FindStored_FullMethodName        = "/llmos.v1.AgentService/FindStored"
@@ -230,6 +231,8 @@ type AgentServiceClient interface {
 	ListQuarantine(ctx context.Context, in *ListQuarantineRequest, opts ...grpc.CallOption) (*ListQuarantineResponse, error)
 	// FetchContent downloads content from a URL and streams the progress.
 	FetchContent(ctx context.Context, in *FetchContentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchProgress], error)
+	// ImportImage stores a container image as content, and streams the progress.
+	ImportImage(ctx context.Context, in *ImportImageRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ImportImageProgress], error)
 	// UploadPart copies content to a store outside the cluster.
 	UploadPart(ctx context.Context, in *UploadPartRequest, opts ...grpc.CallOption) (*UploadPartResponse, error)
 	// CommitUpload adds a checkpoint or an artifact version, whose parts are uploaded, to a store.
@@ -425,6 +428,25 @@ func (c *agentServiceClient) FetchContent(ctx context.Context, in *FetchContentR
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_FetchContentClient = grpc.ServerStreamingClient[FetchProgress]
 
+func (c *agentServiceClient) ImportImage(ctx context.Context, in *ImportImageRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ImportImageProgress], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[6], AgentService_ImportImage_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ImportImageRequest, ImportImageProgress]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AgentService_ImportImageClient = grpc.ServerStreamingClient[ImportImageProgress]
+
 func (c *agentServiceClient) UploadPart(ctx context.Context, in *UploadPartRequest, opts ...grpc.CallOption) (*UploadPartResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UploadPartResponse)
@@ -487,7 +509,7 @@ func (c *agentServiceClient) ExtractWeights(ctx context.Context, in *ExtractWeig
 
 func (c *agentServiceClient) Probe(ctx context.Context, in *ProbeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ProbeData], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[6], AgentService_Probe_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[7], AgentService_Probe_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -607,6 +629,8 @@ type AgentServiceServer interface {
 	ListQuarantine(context.Context, *ListQuarantineRequest) (*ListQuarantineResponse, error)
 	// FetchContent downloads content from a URL and streams the progress.
 	FetchContent(*FetchContentRequest, grpc.ServerStreamingServer[FetchProgress]) error
+	// ImportImage stores a container image as content, and streams the progress.
+	ImportImage(*ImportImageRequest, grpc.ServerStreamingServer[ImportImageProgress]) error
 	// UploadPart copies content to a store outside the cluster.
 	UploadPart(context.Context, *UploadPartRequest) (*UploadPartResponse, error)
 	// CommitUpload adds a checkpoint or an artifact version, whose parts are uploaded, to a store.
@@ -681,6 +705,9 @@ func (UnimplementedAgentServiceServer) ListQuarantine(context.Context, *ListQuar
 }
 func (UnimplementedAgentServiceServer) FetchContent(*FetchContentRequest, grpc.ServerStreamingServer[FetchProgress]) error {
 	return status.Error(codes.Unimplemented, "method FetchContent not implemented")
+}
+func (UnimplementedAgentServiceServer) ImportImage(*ImportImageRequest, grpc.ServerStreamingServer[ImportImageProgress]) error {
+	return status.Error(codes.Unimplemented, "method ImportImage not implemented")
 }
 func (UnimplementedAgentServiceServer) UploadPart(context.Context, *UploadPartRequest) (*UploadPartResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UploadPart not implemented")
@@ -906,6 +933,17 @@ func _AgentService_FetchContent_Handler(srv interface{}, stream grpc.ServerStrea
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_FetchContentServer = grpc.ServerStreamingServer[FetchProgress]
+
+func _AgentService_ImportImage_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ImportImageRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(AgentServiceServer).ImportImage(m, &grpc.GenericServerStream[ImportImageRequest, ImportImageProgress]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AgentService_ImportImageServer = grpc.ServerStreamingServer[ImportImageProgress]
 
 func _AgentService_UploadPart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(UploadPartRequest)
@@ -1268,6 +1306,11 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "FetchContent",
 			Handler:       _AgentService_FetchContent_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ImportImage",
+			Handler:       _AgentService_ImportImage_Handler,
 			ServerStreams: true,
 		},
 		{

@@ -3608,7 +3608,10 @@ type Job struct {
 	// The nodes that the prolog and epilog failures of the job and its child jobs drained recently.
 	HookDrains []*HookDrain `protobuf:"bytes,2373,rep,name=hook_drains,json=hookDrains,proto3" json:"hook_drains,omitempty"`
 	// The failures that decide which nodes the job tries next, and whether the job is held.
-	HookEvidence  *HookEvidence `protobuf:"bytes,2374,opt,name=hook_evidence,json=hookEvidence,proto3" json:"hook_evidence,omitempty"`
+	HookEvidence *HookEvidence `protobuf:"bytes,2374,opt,name=hook_evidence,json=hookEvidence,proto3" json:"hook_evidence,omitempty"`
+	// The images that the job's first tasks have resolved. All later tasks run the same images, also those of an
+	// array's elements, of evaluations, and of the replicas of a service's latest revision.
+	Images        []*PinnedImage `protobuf:"bytes,4200,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4119,6 +4122,91 @@ func (x *Job) GetHookEvidence() *HookEvidence {
 	return nil
 }
 
+func (x *Job) GetImages() []*PinnedImage {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
+// PinnedImage records the image that a name in a job's spec stands for.
+type PinnedImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Image *FoundImage            `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"` // Unset if only an import has failed so far.
+	// The artifact versions with the image's files, one for each architecture. Empty if llmos has not imported the image.
+	Contents      []*ArtifactRef `protobuf:"bytes,3,rep,name=contents,proto3" json:"contents,omitempty"`
+	Architectures []string       `protobuf:"bytes,4,rep,name=architectures,proto3" json:"architectures,omitempty"`                      // Of contents.
+	ImportProblem string         `protobuf:"bytes,5,opt,name=import_problem,json=importProblem,proto3" json:"import_problem,omitempty"` // If set, only a container runtime can run the image.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PinnedImage) Reset() {
+	*x = PinnedImage{}
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PinnedImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PinnedImage) ProtoMessage() {}
+
+func (x *PinnedImage) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PinnedImage.ProtoReflect.Descriptor instead.
+func (*PinnedImage) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *PinnedImage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PinnedImage) GetImage() *FoundImage {
+	if x != nil {
+		return x.Image
+	}
+	return nil
+}
+
+func (x *PinnedImage) GetContents() []*ArtifactRef {
+	if x != nil {
+		return x.Contents
+	}
+	return nil
+}
+
+func (x *PinnedImage) GetArchitectures() []string {
+	if x != nil {
+		return x.Architectures
+	}
+	return nil
+}
+
+func (x *PinnedImage) GetImportProblem() string {
+	if x != nil {
+		return x.ImportProblem
+	}
+	return ""
+}
+
 // BestRun identifies the run of a sweep that provides the sweep's outputs.
 type BestRun struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4135,7 +4223,7 @@ type BestRun struct {
 
 func (x *BestRun) Reset() {
 	*x = BestRun{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4147,7 +4235,7 @@ func (x *BestRun) String() string {
 func (*BestRun) ProtoMessage() {}
 
 func (x *BestRun) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4160,7 +4248,7 @@ func (x *BestRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BestRun.ProtoReflect.Descriptor instead.
 func (*BestRun) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *BestRun) GetMetric() string {
@@ -4211,7 +4299,7 @@ type EvaluationMetric struct {
 
 func (x *EvaluationMetric) Reset() {
 	*x = EvaluationMetric{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4223,7 +4311,7 @@ func (x *EvaluationMetric) String() string {
 func (*EvaluationMetric) ProtoMessage() {}
 
 func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4236,7 +4324,7 @@ func (x *EvaluationMetric) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluationMetric.ProtoReflect.Descriptor instead.
 func (*EvaluationMetric) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *EvaluationMetric) GetName() string {
@@ -4274,7 +4362,7 @@ type EvaluationScore struct {
 
 func (x *EvaluationScore) Reset() {
 	*x = EvaluationScore{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4286,7 +4374,7 @@ func (x *EvaluationScore) String() string {
 func (*EvaluationScore) ProtoMessage() {}
 
 func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4299,7 +4387,7 @@ func (x *EvaluationScore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluationScore.ProtoReflect.Descriptor instead.
 func (*EvaluationScore) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EvaluationScore) GetStep() int64 {
@@ -4361,7 +4449,7 @@ type JobChange struct {
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4373,7 +4461,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4386,7 +4474,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -4476,7 +4564,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4576,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4589,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -4536,14 +4624,15 @@ type ServiceStatus struct {
 	// The latest series of replica crashes, which may have ended. Unset if no replica has crashed.
 	Crashes *CrashSeries `protobuf:"bytes,2470,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	// Whether the rollout of the latest revision may stop ready replicas that it cannot replace.
-	AllowFewerReplicas bool `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"`
+	AllowFewerReplicas bool           `protobuf:"varint,3200,opt,name=allow_fewer_replicas,json=allowFewerReplicas,proto3" json:"allow_fewer_replicas,omitempty"`
+	PreviousImages     []*PinnedImage `protobuf:"bytes,4200,rep,name=previous_images,json=previousImages,proto3" json:"previous_images,omitempty"` // Job.images of the previous revision.
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4555,7 +4644,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4568,7 +4657,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -4683,6 +4772,13 @@ func (x *ServiceStatus) GetAllowFewerReplicas() bool {
 	return false
 }
 
+func (x *ServiceStatus) GetPreviousImages() []*PinnedImage {
+	if x != nil {
+		return x.PreviousImages
+	}
+	return nil
+}
+
 // CrashSeries describes unexpected exits of a service's replicas that followed each other closely.
 type CrashSeries struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -4697,7 +4793,7 @@ type CrashSeries struct {
 
 func (x *CrashSeries) Reset() {
 	*x = CrashSeries{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4805,7 @@ func (x *CrashSeries) String() string {
 func (*CrashSeries) ProtoMessage() {}
 
 func (x *CrashSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4818,7 @@ func (x *CrashSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CrashSeries.ProtoReflect.Descriptor instead.
 func (*CrashSeries) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CrashSeries) GetRevision() uint64 {
@@ -4805,7 +4901,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4817,7 +4913,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4830,7 +4926,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -5014,7 +5110,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5122,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5135,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -5074,7 +5170,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5086,7 +5182,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5099,7 +5195,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -5133,7 +5229,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5241,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5254,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -5212,7 +5308,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5224,7 +5320,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5237,7 +5333,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -5330,7 +5426,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5342,7 +5438,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5355,7 +5451,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -5547,7 +5643,7 @@ type EndReason struct {
 
 func (x *EndReason) Reset() {
 	*x = EndReason{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5559,7 +5655,7 @@ func (x *EndReason) String() string {
 func (*EndReason) ProtoMessage() {}
 
 func (x *EndReason) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5572,7 +5668,7 @@ func (x *EndReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndReason.ProtoReflect.Descriptor instead.
 func (*EndReason) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *EndReason) GetKind() EndKind {
@@ -5608,22 +5704,17 @@ func (x *EndReason) GetUser() string {
 type FoundImage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // Image ID in the node's container runtime.
-	// Reference with a digest, by which other nodes can pull the image. Empty if the image has no
-	// digest.
-	Reference string `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"`
-	// Number of registry lookups that the job's ranks had made for the name at that point. 0 means
-	// that the node already had the image.
-	Lookups int32 `protobuf:"varint,3,opt,name=lookups,proto3" json:"lookups,omitempty"`
-	// If true, the node runs a local image, because the image of the other ranks is unavailable and
-	// no registry has an image with this name.
-	Own           bool `protobuf:"varint,4,opt,name=own,proto3" json:"own,omitempty"`
+	// Reference with a digest, by which other nodes can pull the image. Empty if no registry is known to have the image.
+	Reference     string `protobuf:"bytes,2,opt,name=reference,proto3" json:"reference,omitempty"`
+	Lookups       int32  `protobuf:"varint,3,opt,name=lookups,proto3" json:"lookups,omitempty"` // Only in the logs of earlier releases.
+	Own           bool   `protobuf:"varint,4,opt,name=own,proto3" json:"own,omitempty"`         // Likewise.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5635,7 +5726,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5648,7 +5739,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FoundImage) GetId() string {
@@ -5724,7 +5815,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5736,7 +5827,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5749,7 +5840,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Task) GetId() string {
@@ -5967,7 +6058,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5979,7 +6070,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5992,7 +6083,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Device) GetId() string {
@@ -6242,7 +6333,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6254,7 +6345,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6267,7 +6358,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Node) GetId() string {
@@ -6724,7 +6815,7 @@ type TaskNetwork struct {
 
 func (x *TaskNetwork) Reset() {
 	*x = TaskNetwork{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6736,7 +6827,7 @@ func (x *TaskNetwork) String() string {
 func (*TaskNetwork) ProtoMessage() {}
 
 func (x *TaskNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6749,7 +6840,7 @@ func (x *TaskNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskNetwork.ProtoReflect.Descriptor instead.
 func (*TaskNetwork) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TaskNetwork) GetInterfaces() []*TaskInterface {
@@ -6826,7 +6917,7 @@ type TaskInterface struct {
 
 func (x *TaskInterface) Reset() {
 	*x = TaskInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6838,7 +6929,7 @@ func (x *TaskInterface) String() string {
 func (*TaskInterface) ProtoMessage() {}
 
 func (x *TaskInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6851,7 +6942,7 @@ func (x *TaskInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskInterface.ProtoReflect.Descriptor instead.
 func (*TaskInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *TaskInterface) GetName() string {
@@ -6888,7 +6979,7 @@ type NodeSandbox struct {
 
 func (x *NodeSandbox) Reset() {
 	*x = NodeSandbox{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6900,7 +6991,7 @@ func (x *NodeSandbox) String() string {
 func (*NodeSandbox) ProtoMessage() {}
 
 func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6913,7 +7004,7 @@ func (x *NodeSandbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSandbox.ProtoReflect.Descriptor instead.
 func (*NodeSandbox) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodeSandbox) GetFiles() bool {
@@ -6990,7 +7081,7 @@ type Departure struct {
 
 func (x *Departure) Reset() {
 	*x = Departure{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7002,7 +7093,7 @@ func (x *Departure) String() string {
 func (*Departure) ProtoMessage() {}
 
 func (x *Departure) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7015,7 +7106,7 @@ func (x *Departure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Departure.ProtoReflect.Descriptor instead.
 func (*Departure) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Departure) GetDeadlineMs() int64 {
@@ -7045,7 +7136,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7057,7 +7148,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7070,7 +7161,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -7101,7 +7192,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7113,7 +7204,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7126,7 +7217,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -7163,14 +7254,16 @@ type ContainerEngine struct {
 	NvidiaRuntime bool   `protobuf:"varint,6,opt,name=nvidia_runtime,json=nvidiaRuntime,proto3" json:"nvidia_runtime,omitempty"` // Whether the NVIDIA runtime is registered with the container runtime.
 	// Path of the Apptainer or Singularity binary that runs image files, regardless of kind. Empty if
 	// neither is installed.
-	FileRunner    string `protobuf:"bytes,255,opt,name=file_runner,json=fileRunner,proto3" json:"file_runner,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FileRunner string `protobuf:"bytes,255,opt,name=file_runner,json=fileRunner,proto3" json:"file_runner,omitempty"`
+	// The architecture of the imported images that the agent runs in its own sandbox. Empty if it runs none.
+	SandboxArchitecture string `protobuf:"bytes,4200,opt,name=sandbox_architecture,json=sandboxArchitecture,proto3" json:"sandbox_architecture,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7182,7 +7275,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7195,7 +7288,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -7247,6 +7340,13 @@ func (x *ContainerEngine) GetFileRunner() string {
 	return ""
 }
 
+func (x *ContainerEngine) GetSandboxArchitecture() string {
+	if x != nil {
+		return x.SandboxArchitecture
+	}
+	return ""
+}
+
 // NetworkInterface is a network interface that connects a node to other nodes.
 type NetworkInterface struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7260,7 +7360,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7272,7 +7372,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7285,7 +7385,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -7329,7 +7429,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7341,7 +7441,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7354,7 +7454,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -7394,7 +7494,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7506,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7419,7 +7519,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -7500,7 +7600,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7512,7 +7612,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7525,7 +7625,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -7595,7 +7695,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7607,7 +7707,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7620,7 +7720,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -7726,7 +7826,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7738,7 +7838,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7751,7 +7851,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -7804,7 +7904,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7816,7 +7916,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7829,7 +7929,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -7980,7 +8080,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7992,7 +8092,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8005,7 +8105,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Queue) GetName() string {
@@ -8161,7 +8261,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8173,7 +8273,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8186,7 +8286,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -8221,7 +8321,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8233,7 +8333,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8246,7 +8346,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -8306,7 +8406,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8318,7 +8418,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8331,7 +8431,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -8458,7 +8558,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8470,7 +8570,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8483,7 +8583,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Reservation) GetName() string {
@@ -8624,7 +8724,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8636,7 +8736,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8649,7 +8749,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -8801,7 +8901,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8813,7 +8913,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8826,7 +8926,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *JoinToken) GetId() string {
@@ -8941,7 +9041,7 @@ type NodePresets struct {
 
 func (x *NodePresets) Reset() {
 	*x = NodePresets{}
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8953,7 +9053,7 @@ func (x *NodePresets) String() string {
 func (*NodePresets) ProtoMessage() {}
 
 func (x *NodePresets) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[59]
+	mi := &file_llmos_v1_types_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8966,7 +9066,7 @@ func (x *NodePresets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePresets.ProtoReflect.Descriptor instead.
 func (*NodePresets) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *NodePresets) GetLabels() map[string]string {
@@ -9005,7 +9105,7 @@ type Enrollment struct {
 
 func (x *Enrollment) Reset() {
 	*x = Enrollment{}
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9017,7 +9117,7 @@ func (x *Enrollment) String() string {
 func (*Enrollment) ProtoMessage() {}
 
 func (x *Enrollment) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[60]
+	mi := &file_llmos_v1_types_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9030,7 +9130,7 @@ func (x *Enrollment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enrollment.ProtoReflect.Descriptor instead.
 func (*Enrollment) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Enrollment) GetNodeId() string {
@@ -9106,7 +9206,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9118,7 +9218,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[61]
+	mi := &file_llmos_v1_types_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9131,7 +9231,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -9233,7 +9333,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9245,7 +9345,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[62]
+	mi := &file_llmos_v1_types_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9258,7 +9358,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -9405,7 +9505,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9417,7 +9517,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[63]
+	mi := &file_llmos_v1_types_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9430,7 +9530,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -9514,7 +9614,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9526,7 +9626,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[64]
+	mi := &file_llmos_v1_types_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9539,7 +9639,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -9671,7 +9771,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9683,7 +9783,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[65]
+	mi := &file_llmos_v1_types_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9696,7 +9796,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -9787,7 +9887,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9799,7 +9899,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[66]
+	mi := &file_llmos_v1_types_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9812,7 +9912,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -9850,7 +9950,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9862,7 +9962,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[67]
+	mi := &file_llmos_v1_types_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9875,7 +9975,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -9948,7 +10048,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9960,7 +10060,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[68]
+	mi := &file_llmos_v1_types_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9973,7 +10073,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -10016,7 +10116,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[69]
+	mi := &file_llmos_v1_types_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10028,7 +10128,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[69]
+	mi := &file_llmos_v1_types_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10041,7 +10141,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -10083,7 +10183,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[70]
+	mi := &file_llmos_v1_types_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10095,7 +10195,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[70]
+	mi := &file_llmos_v1_types_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10108,7 +10208,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{70}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -10178,7 +10278,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[71]
+	mi := &file_llmos_v1_types_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10190,7 +10290,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[71]
+	mi := &file_llmos_v1_types_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10203,7 +10303,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{71}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -10234,7 +10334,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[72]
+	mi := &file_llmos_v1_types_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10246,7 +10346,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[72]
+	mi := &file_llmos_v1_types_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10259,7 +10359,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{72}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -10305,7 +10405,7 @@ type DeletedJob struct {
 
 func (x *DeletedJob) Reset() {
 	*x = DeletedJob{}
-	mi := &file_llmos_v1_types_proto_msgTypes[73]
+	mi := &file_llmos_v1_types_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10317,7 +10417,7 @@ func (x *DeletedJob) String() string {
 func (*DeletedJob) ProtoMessage() {}
 
 func (x *DeletedJob) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[73]
+	mi := &file_llmos_v1_types_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10330,7 +10430,7 @@ func (x *DeletedJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedJob.ProtoReflect.Descriptor instead.
 func (*DeletedJob) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{73}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeletedJob) GetJobId() string {
@@ -10367,7 +10467,7 @@ type JobDeletion struct {
 
 func (x *JobDeletion) Reset() {
 	*x = JobDeletion{}
-	mi := &file_llmos_v1_types_proto_msgTypes[74]
+	mi := &file_llmos_v1_types_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10379,7 +10479,7 @@ func (x *JobDeletion) String() string {
 func (*JobDeletion) ProtoMessage() {}
 
 func (x *JobDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[74]
+	mi := &file_llmos_v1_types_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10392,7 +10492,7 @@ func (x *JobDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobDeletion.ProtoReflect.Descriptor instead.
 func (*JobDeletion) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{74}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *JobDeletion) GetJobId() string {
@@ -10624,7 +10724,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xac\x15\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe2\x15\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -10708,7 +10808,14 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vhook_drains\x18\xc5\x12 \x03(\v2\x13.llmos.v1.HookDrainB\x04\xc0\xf3\x18\tR\n" +
 	"hookDrains\x12B\n" +
 	"\rhook_evidence\x18\xc6\x12 \x01(\v2\x16.llmos.v1.HookEvidenceB\x04\xc0\xf3\x18\n" +
-	"R\fhookEvidence\"\xa0\x01\n" +
+	"R\fhookEvidence\x124\n" +
+	"\x06images\x18\xe8  \x03(\v2\x15.llmos.v1.PinnedImageB\x04\xc0\xf3\x18\vR\x06images\"\xcd\x01\n" +
+	"\vPinnedImage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
+	"\x05image\x18\x02 \x01(\v2\x14.llmos.v1.FoundImageR\x05image\x121\n" +
+	"\bcontents\x18\x03 \x03(\v2\x15.llmos.v1.ArtifactRefR\bcontents\x12$\n" +
+	"\rarchitectures\x18\x04 \x03(\tR\rarchitectures\x12%\n" +
+	"\x0eimport_problem\x18\x05 \x01(\tR\rimportProblem\"\xa0\x01\n" +
 	"\aBestRun\x12\x17\n" +
 	"\x06metric\x18\xa4\x12 \x01(\tR\x06metric\x12\x16\n" +
 	"\x06job_id\x18\xa5\x12 \x01(\tR\x05jobId\x12 \n" +
@@ -10750,7 +10857,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0f_start_after_msB\v\n" +
 	"\t_parallel\"C\n" +
 	"\fDependencies\x123\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyB\x06\x88\x99\x19\x80\x80\x04R\x05after\"\xe3\x05\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyB\x06\x88\x99\x19\x80\x80\x04R\x05after\"\xaa\x06\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -10771,7 +10878,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\aweights\x18\xa5\r \x01(\v2\x17.llmos.v1.WeightsStatusB\x04\xc0\xf3\x18\bR\aweights\x126\n" +
 	"\acrashes\x18\xa6\x13 \x01(\v2\x15.llmos.v1.CrashSeriesB\x04\xc0\xf3\x18\tR\acrashes\x127\n" +
 	"\x14allow_fewer_replicas\x18\x80\x19 \x01(\bB\x04\xc0\xf3\x18\n" +
-	"R\x12allowFewerReplicas\"\\\n" +
+	"R\x12allowFewerReplicas\x12E\n" +
+	"\x0fprevious_images\x18\xe8  \x03(\v2\x15.llmos.v1.PinnedImageB\x04\xc0\xf3\x18\vR\x0epreviousImages\"\\\n" +
 	"\vCrashSeries\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06rounds\x18\x02 \x01(\x05R\x06rounds\x12\x19\n" +
@@ -11076,7 +11184,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"HostFolder\x12\x1a\n" +
 	"\x04path\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04path\x12\x1a\n" +
 	"\x04name\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\xf0\x01\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"\xaf\x02\n" +
 	"\x0fContainerEngine\x12\x1a\n" +
 	"\x04kind\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04kind\x12 \n" +
 	"\aversion\x18\x02 \x01(\tB\x06\x80\x99\x19\x80\x80@R\aversion\x12\x18\n" +
@@ -11086,7 +11194,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0envidia_runtime\x18\x06 \x01(\bR\rnvidiaRuntime\x12,\n" +
 	"\vfile_runner\x18\xff\x01 \x01(\tB\n" +
 	"\xc0\xf3\x18\x06\x80\x99\x19\x80\x80@R\n" +
-	"fileRunner\"\x88\x01\n" +
+	"fileRunner\x12=\n" +
+	"\x14sandbox_architecture\x18\xe8  \x01(\tB\t\xc0\xf3\x18\v\x80\x99\x19\x80 R\x13sandboxArchitecture\"\x88\x01\n" +
 	"\x10NetworkInterface\x12\x1a\n" +
 	"\x04name\x18\x01 \x01(\tB\x06\x80\x99\x19\x80\x80@R\x04name\x12\x1d\n" +
 	"\n" +
@@ -11588,7 +11697,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 24)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -11634,107 +11743,109 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*MountSpec)(nil),          // 41: llmos.v1.MountSpec
 	(*Resources)(nil),          // 42: llmos.v1.Resources
 	(*Job)(nil),                // 43: llmos.v1.Job
-	(*BestRun)(nil),            // 44: llmos.v1.BestRun
-	(*EvaluationMetric)(nil),   // 45: llmos.v1.EvaluationMetric
-	(*EvaluationScore)(nil),    // 46: llmos.v1.EvaluationScore
-	(*JobChange)(nil),          // 47: llmos.v1.JobChange
-	(*Dependencies)(nil),       // 48: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),      // 49: llmos.v1.ServiceStatus
-	(*CrashSeries)(nil),        // 50: llmos.v1.CrashSeries
-	(*Checkpoint)(nil),         // 51: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 52: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),        // 53: llmos.v1.AvoidedNode
-	(*Claim)(nil),              // 54: llmos.v1.Claim
-	(*ClaimSlot)(nil),          // 55: llmos.v1.ClaimSlot
-	(*Attempt)(nil),            // 56: llmos.v1.Attempt
-	(*EndReason)(nil),          // 57: llmos.v1.EndReason
-	(*FoundImage)(nil),         // 58: llmos.v1.FoundImage
-	(*Task)(nil),               // 59: llmos.v1.Task
-	(*Device)(nil),             // 60: llmos.v1.Device
-	(*Node)(nil),               // 61: llmos.v1.Node
-	(*TaskNetwork)(nil),        // 62: llmos.v1.TaskNetwork
-	(*TaskInterface)(nil),      // 63: llmos.v1.TaskInterface
-	(*NodeSandbox)(nil),        // 64: llmos.v1.NodeSandbox
-	(*Departure)(nil),          // 65: llmos.v1.Departure
-	(*Stray)(nil),              // 66: llmos.v1.Stray
-	(*HostFolder)(nil),         // 67: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),    // 68: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil),   // 69: llmos.v1.NetworkInterface
-	(*HugePages)(nil),          // 70: llmos.v1.HugePages
-	(*Drain)(nil),              // 71: llmos.v1.Drain
-	(*DeviceAccount)(nil),      // 72: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),        // 73: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),        // 74: llmos.v1.DeviceGrant
-	(*Allocation)(nil),         // 75: llmos.v1.Allocation
-	(*Queue)(nil),              // 76: llmos.v1.Queue
-	(*LogBounds)(nil),          // 77: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),         // 78: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),           // 79: llmos.v1.UsageDay
-	(*Reservation)(nil),        // 80: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),    // 81: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 82: llmos.v1.JoinToken
-	(*NodePresets)(nil),        // 83: llmos.v1.NodePresets
-	(*Enrollment)(nil),         // 84: llmos.v1.Enrollment
-	(*Event)(nil),              // 85: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 86: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 87: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 88: llmos.v1.Progress
-	(*Sample)(nil),             // 89: llmos.v1.Sample
-	(*Rate)(nil),               // 90: llmos.v1.Rate
-	(*NodeSample)(nil),         // 91: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 92: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 93: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 94: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 95: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 96: llmos.v1.XIDAction
-	(*DeletedJob)(nil),         // 97: llmos.v1.DeletedJob
-	(*JobDeletion)(nil),        // 98: llmos.v1.JobDeletion
-	nil,                        // 99: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 100: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 101: llmos.v1.Node.LabelsEntry
-	nil,                        // 102: llmos.v1.TaskNetwork.RdmaSettingsEntry
-	nil,                        // 103: llmos.v1.NodePresets.LabelsEntry
-	nil,                        // 104: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 105: llmos.v1.ServiceSpec
-	(*StoreResumeSpec)(nil),    // 106: llmos.v1.StoreResumeSpec
-	(*JobNotify)(nil),          // 107: llmos.v1.JobNotify
-	(*SlurmSpec)(nil),          // 108: llmos.v1.SlurmSpec
-	(*InputSpec)(nil),          // 109: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 110: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 111: llmos.v1.ReplicaStatus
-	(*RightsLimit)(nil),        // 112: llmos.v1.RightsLimit
-	(*JobStoreStatus)(nil),     // 113: llmos.v1.JobStoreStatus
-	(*MetricSummary)(nil),      // 114: llmos.v1.MetricSummary
-	(*SlurmStep)(nil),          // 115: llmos.v1.SlurmStep
-	(*ElementNotice)(nil),      // 116: llmos.v1.ElementNotice
-	(*HookDrain)(nil),          // 117: llmos.v1.HookDrain
-	(*HookEvidence)(nil),       // 118: llmos.v1.HookEvidence
-	(*SlurmChange)(nil),        // 119: llmos.v1.SlurmChange
-	(RolloutState)(0),          // 120: llmos.v1.RolloutState
-	(*NameConflict)(nil),       // 121: llmos.v1.NameConflict
-	(*AdapterName)(nil),        // 122: llmos.v1.AdapterName
-	(*ServiceOwner)(nil),       // 123: llmos.v1.ServiceOwner
-	(*WeightsStatus)(nil),      // 124: llmos.v1.WeightsStatus
-	(*ArtifactProvenance)(nil), // 125: llmos.v1.ArtifactProvenance
-	(*CheckpointTree)(nil),     // 126: llmos.v1.CheckpointTree
-	(*Divergence)(nil),         // 127: llmos.v1.Divergence
-	(*HookFailure)(nil),        // 128: llmos.v1.HookFailure
-	(*LocalData)(nil),          // 129: llmos.v1.LocalData
-	(*PrologHistory)(nil),      // 130: llmos.v1.PrologHistory
-	(*MergedTask)(nil),         // 131: llmos.v1.MergedTask
-	(*ChargedGpuMeter)(nil),    // 132: llmos.v1.ChargedGpuMeter
-	(*RateLimit)(nil),          // 133: llmos.v1.RateLimit
-	(*IdleGpuPolicy)(nil),      // 134: llmos.v1.IdleGpuPolicy
-	(*GpuModelUsage)(nil),      // 135: llmos.v1.GpuModelUsage
-	(*KeyRing)(nil),            // 136: llmos.v1.KeyRing
-	(*GpuMeter)(nil),           // 137: llmos.v1.GpuMeter
-	(Doing)(0),                 // 138: llmos.v1.Doing
+	(*PinnedImage)(nil),        // 44: llmos.v1.PinnedImage
+	(*BestRun)(nil),            // 45: llmos.v1.BestRun
+	(*EvaluationMetric)(nil),   // 46: llmos.v1.EvaluationMetric
+	(*EvaluationScore)(nil),    // 47: llmos.v1.EvaluationScore
+	(*JobChange)(nil),          // 48: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 49: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 50: llmos.v1.ServiceStatus
+	(*CrashSeries)(nil),        // 51: llmos.v1.CrashSeries
+	(*Checkpoint)(nil),         // 52: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 53: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 54: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 55: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 56: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 57: llmos.v1.Attempt
+	(*EndReason)(nil),          // 58: llmos.v1.EndReason
+	(*FoundImage)(nil),         // 59: llmos.v1.FoundImage
+	(*Task)(nil),               // 60: llmos.v1.Task
+	(*Device)(nil),             // 61: llmos.v1.Device
+	(*Node)(nil),               // 62: llmos.v1.Node
+	(*TaskNetwork)(nil),        // 63: llmos.v1.TaskNetwork
+	(*TaskInterface)(nil),      // 64: llmos.v1.TaskInterface
+	(*NodeSandbox)(nil),        // 65: llmos.v1.NodeSandbox
+	(*Departure)(nil),          // 66: llmos.v1.Departure
+	(*Stray)(nil),              // 67: llmos.v1.Stray
+	(*HostFolder)(nil),         // 68: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 69: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 70: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 71: llmos.v1.HugePages
+	(*Drain)(nil),              // 72: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 73: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 74: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 75: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 76: llmos.v1.Allocation
+	(*Queue)(nil),              // 77: llmos.v1.Queue
+	(*LogBounds)(nil),          // 78: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 79: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 80: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 81: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 82: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 83: llmos.v1.JoinToken
+	(*NodePresets)(nil),        // 84: llmos.v1.NodePresets
+	(*Enrollment)(nil),         // 85: llmos.v1.Enrollment
+	(*Event)(nil),              // 86: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 87: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 88: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 89: llmos.v1.Progress
+	(*Sample)(nil),             // 90: llmos.v1.Sample
+	(*Rate)(nil),               // 91: llmos.v1.Rate
+	(*NodeSample)(nil),         // 92: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 93: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 94: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 95: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 96: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 97: llmos.v1.XIDAction
+	(*DeletedJob)(nil),         // 98: llmos.v1.DeletedJob
+	(*JobDeletion)(nil),        // 99: llmos.v1.JobDeletion
+	nil,                        // 100: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 101: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 102: llmos.v1.Node.LabelsEntry
+	nil,                        // 103: llmos.v1.TaskNetwork.RdmaSettingsEntry
+	nil,                        // 104: llmos.v1.NodePresets.LabelsEntry
+	nil,                        // 105: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 106: llmos.v1.ServiceSpec
+	(*StoreResumeSpec)(nil),    // 107: llmos.v1.StoreResumeSpec
+	(*JobNotify)(nil),          // 108: llmos.v1.JobNotify
+	(*SlurmSpec)(nil),          // 109: llmos.v1.SlurmSpec
+	(*InputSpec)(nil),          // 110: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 111: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 112: llmos.v1.ReplicaStatus
+	(*RightsLimit)(nil),        // 113: llmos.v1.RightsLimit
+	(*JobStoreStatus)(nil),     // 114: llmos.v1.JobStoreStatus
+	(*MetricSummary)(nil),      // 115: llmos.v1.MetricSummary
+	(*SlurmStep)(nil),          // 116: llmos.v1.SlurmStep
+	(*ElementNotice)(nil),      // 117: llmos.v1.ElementNotice
+	(*HookDrain)(nil),          // 118: llmos.v1.HookDrain
+	(*HookEvidence)(nil),       // 119: llmos.v1.HookEvidence
+	(*ArtifactRef)(nil),        // 120: llmos.v1.ArtifactRef
+	(*SlurmChange)(nil),        // 121: llmos.v1.SlurmChange
+	(RolloutState)(0),          // 122: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 123: llmos.v1.NameConflict
+	(*AdapterName)(nil),        // 124: llmos.v1.AdapterName
+	(*ServiceOwner)(nil),       // 125: llmos.v1.ServiceOwner
+	(*WeightsStatus)(nil),      // 126: llmos.v1.WeightsStatus
+	(*ArtifactProvenance)(nil), // 127: llmos.v1.ArtifactProvenance
+	(*CheckpointTree)(nil),     // 128: llmos.v1.CheckpointTree
+	(*Divergence)(nil),         // 129: llmos.v1.Divergence
+	(*HookFailure)(nil),        // 130: llmos.v1.HookFailure
+	(*LocalData)(nil),          // 131: llmos.v1.LocalData
+	(*PrologHistory)(nil),      // 132: llmos.v1.PrologHistory
+	(*MergedTask)(nil),         // 133: llmos.v1.MergedTask
+	(*ChargedGpuMeter)(nil),    // 134: llmos.v1.ChargedGpuMeter
+	(*RateLimit)(nil),          // 135: llmos.v1.RateLimit
+	(*IdleGpuPolicy)(nil),      // 136: llmos.v1.IdleGpuPolicy
+	(*GpuModelUsage)(nil),      // 137: llmos.v1.GpuModelUsage
+	(*KeyRing)(nil),            // 138: llmos.v1.KeyRing
+	(*GpuMeter)(nil),           // 139: llmos.v1.GpuMeter
+	(Doing)(0),                 // 140: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,   // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,   // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	38,  // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	99,  // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	100, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	30,  // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	31,  // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	33,  // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -11742,15 +11853,15 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	27,  // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	28,  // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	6,   // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	105, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	106, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,   // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,   // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
-	106, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
-	107, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
+	107, // 14: llmos.v1.JobSpec.store_resume:type_name -> llmos.v1.StoreResumeSpec
+	108, // 15: llmos.v1.JobSpec.notify:type_name -> llmos.v1.JobNotify
 	25,  // 16: llmos.v1.JobSpec.services:type_name -> llmos.v1.JobSpec
 	25,  // 17: llmos.v1.JobSpec.each_checkpoint:type_name -> llmos.v1.JobSpec
 	29,  // 18: llmos.v1.JobSpec.warning:type_name -> llmos.v1.TimeLimitWarning
-	108, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
+	109, // 19: llmos.v1.JobSpec.slurm:type_name -> llmos.v1.SlurmSpec
 	5,   // 20: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	4,   // 21: llmos.v1.CheckpointSpec.restore:type_name -> llmos.v1.CheckpointRestore
 	7,   // 22: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
@@ -11764,112 +11875,116 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	35,  // 30: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	37,  // 31: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	35,  // 32: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	100, // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	101, // 33: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	42,  // 34: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	109, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	110, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	110, // 35: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	111, // 36: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	41,  // 37: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	40,  // 38: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	6,   // 39: llmos.v1.RoleSpec.framework:type_name -> llmos.v1.Framework
 	39,  // 40: llmos.v1.RoleSpec.volumes:type_name -> llmos.v1.VolumeMount
 	25,  // 41: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	11,  // 42: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	54,  // 43: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	53,  // 44: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	49,  // 45: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	111, // 46: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	55,  // 43: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	54,  // 44: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	50,  // 45: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	112, // 46: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	26,  // 47: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	112, // 48: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
-	113, // 49: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
-	57,  // 50: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
-	114, // 51: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
-	115, // 52: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
-	45,  // 53: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
-	44,  // 54: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
+	113, // 48: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	114, // 49: llmos.v1.Job.store:type_name -> llmos.v1.JobStoreStatus
+	58,  // 50: llmos.v1.Job.end_reason:type_name -> llmos.v1.EndReason
+	115, // 51: llmos.v1.Job.metrics:type_name -> llmos.v1.MetricSummary
+	116, // 52: llmos.v1.Job.slurm_steps:type_name -> llmos.v1.SlurmStep
+	46,  // 53: llmos.v1.Job.evaluation_metrics:type_name -> llmos.v1.EvaluationMetric
+	45,  // 54: llmos.v1.Job.best_run:type_name -> llmos.v1.BestRun
 	42,  // 55: llmos.v1.Job.allocated:type_name -> llmos.v1.Resources
-	116, // 56: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
-	117, // 57: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
-	118, // 58: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
-	46,  // 59: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
-	48,  // 60: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	119, // 61: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
-	30,  // 62: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	25,  // 63: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	120, // 64: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	121, // 65: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
-	122, // 66: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
-	123, // 67: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
-	124, // 68: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
-	50,  // 69: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
-	125, // 70: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	126, // 71: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
-	13,  // 72: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	55,  // 73: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	74,  // 74: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	14,  // 75: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	16,  // 76: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	52,  // 77: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	57,  // 78: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
-	127, // 79: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
-	15,  // 80: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
-	18,  // 81: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	17,  // 82: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	62,  // 83: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
-	19,  // 84: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	20,  // 85: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	60,  // 86: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	101, // 87: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	71,  // 88: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	69,  // 89: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	70,  // 90: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	68,  // 91: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	67,  // 92: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	66,  // 93: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	65,  // 94: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
-	12,  // 95: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
-	64,  // 96: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
-	128, // 97: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
-	129, // 98: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
-	128, // 99: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
-	130, // 100: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
-	62,  // 101: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
-	131, // 102: llmos.v1.Node.merged_tasks:type_name -> llmos.v1.MergedTask
-	63,  // 103: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
-	102, // 104: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
-	72,  // 105: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	74,  // 106: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	132, // 107: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
-	78,  // 108: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	77,  // 109: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	133, // 110: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	21,  // 111: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	134, // 112: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
-	135, // 113: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
-	22,  // 114: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	35,  // 115: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	23,  // 116: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	83,  // 117: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
-	103, // 118: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
-	83,  // 119: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
-	136, // 120: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	104, // 121: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	89,  // 122: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	114, // 123: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
-	137, // 124: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
-	90,  // 125: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	90,  // 126: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	138, // 127: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	70,  // 128: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	93,  // 129: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	94,  // 130: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	92,  // 131: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	96,  // 132: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	24,  // 133: llmos.v1.JobDeletion.fault:type_name -> llmos.v1.Fault
-	134, // [134:134] is the sub-list for method output_type
-	134, // [134:134] is the sub-list for method input_type
-	134, // [134:134] is the sub-list for extension type_name
-	134, // [134:134] is the sub-list for extension extendee
-	0,   // [0:134] is the sub-list for field type_name
+	117, // 56: llmos.v1.Job.element_notices:type_name -> llmos.v1.ElementNotice
+	118, // 57: llmos.v1.Job.hook_drains:type_name -> llmos.v1.HookDrain
+	119, // 58: llmos.v1.Job.hook_evidence:type_name -> llmos.v1.HookEvidence
+	44,  // 59: llmos.v1.Job.images:type_name -> llmos.v1.PinnedImage
+	59,  // 60: llmos.v1.PinnedImage.image:type_name -> llmos.v1.FoundImage
+	120, // 61: llmos.v1.PinnedImage.contents:type_name -> llmos.v1.ArtifactRef
+	47,  // 62: llmos.v1.EvaluationMetric.scores:type_name -> llmos.v1.EvaluationScore
+	49,  // 63: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	121, // 64: llmos.v1.JobChange.slurm:type_name -> llmos.v1.SlurmChange
+	30,  // 65: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	25,  // 66: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	122, // 67: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	123, // 68: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	124, // 69: llmos.v1.ServiceStatus.adapter_names:type_name -> llmos.v1.AdapterName
+	125, // 70: llmos.v1.ServiceStatus.owner:type_name -> llmos.v1.ServiceOwner
+	126, // 71: llmos.v1.ServiceStatus.weights:type_name -> llmos.v1.WeightsStatus
+	51,  // 72: llmos.v1.ServiceStatus.crashes:type_name -> llmos.v1.CrashSeries
+	44,  // 73: llmos.v1.ServiceStatus.previous_images:type_name -> llmos.v1.PinnedImage
+	127, // 74: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	128, // 75: llmos.v1.Checkpoint.tree:type_name -> llmos.v1.CheckpointTree
+	13,  // 76: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	56,  // 77: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	75,  // 78: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	14,  // 79: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	16,  // 80: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	53,  // 81: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	58,  // 82: llmos.v1.Attempt.end_reason:type_name -> llmos.v1.EndReason
+	129, // 83: llmos.v1.Attempt.divergence:type_name -> llmos.v1.Divergence
+	15,  // 84: llmos.v1.EndReason.kind:type_name -> llmos.v1.EndKind
+	18,  // 85: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	17,  // 86: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	63,  // 87: llmos.v1.Task.network:type_name -> llmos.v1.TaskNetwork
+	19,  // 88: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	20,  // 89: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	61,  // 90: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	102, // 91: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	72,  // 92: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	70,  // 93: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	71,  // 94: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	69,  // 95: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	68,  // 96: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	67,  // 97: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	66,  // 98: llmos.v1.Node.departure:type_name -> llmos.v1.Departure
+	12,  // 99: llmos.v1.Node.restore_support:type_name -> llmos.v1.RestoreSupport
+	65,  // 100: llmos.v1.Node.sandbox:type_name -> llmos.v1.NodeSandbox
+	130, // 101: llmos.v1.Node.hook_failure:type_name -> llmos.v1.HookFailure
+	131, // 102: llmos.v1.Node.local_data:type_name -> llmos.v1.LocalData
+	130, // 103: llmos.v1.Node.hook_failures:type_name -> llmos.v1.HookFailure
+	132, // 104: llmos.v1.Node.prolog_history:type_name -> llmos.v1.PrologHistory
+	63,  // 105: llmos.v1.Node.task_network:type_name -> llmos.v1.TaskNetwork
+	133, // 106: llmos.v1.Node.merged_tasks:type_name -> llmos.v1.MergedTask
+	64,  // 107: llmos.v1.TaskNetwork.interfaces:type_name -> llmos.v1.TaskInterface
+	103, // 108: llmos.v1.TaskNetwork.rdma_settings:type_name -> llmos.v1.TaskNetwork.RdmaSettingsEntry
+	73,  // 109: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	75,  // 110: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	134, // 111: llmos.v1.Allocation.charged_gpu_meter:type_name -> llmos.v1.ChargedGpuMeter
+	79,  // 112: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	78,  // 113: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	135, // 114: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	21,  // 115: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	136, // 116: llmos.v1.Queue.idle_gpus:type_name -> llmos.v1.IdleGpuPolicy
+	137, // 117: llmos.v1.UsageDay.gpu_models:type_name -> llmos.v1.GpuModelUsage
+	22,  // 118: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	35,  // 119: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	23,  // 120: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	84,  // 121: llmos.v1.JoinToken.reusable:type_name -> llmos.v1.NodePresets
+	104, // 122: llmos.v1.NodePresets.labels:type_name -> llmos.v1.NodePresets.LabelsEntry
+	84,  // 123: llmos.v1.Enrollment.presets:type_name -> llmos.v1.NodePresets
+	138, // 124: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	105, // 125: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	90,  // 126: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	115, // 127: llmos.v1.Progress.metrics:type_name -> llmos.v1.MetricSummary
+	139, // 128: llmos.v1.Progress.gpu_meter:type_name -> llmos.v1.GpuMeter
+	91,  // 129: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	91,  // 130: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	140, // 131: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	71,  // 132: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	94,  // 133: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	95,  // 134: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	93,  // 135: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	97,  // 136: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	24,  // 137: llmos.v1.JobDeletion.fault:type_name -> llmos.v1.Fault
+	138, // [138:138] is the sub-list for method output_type
+	138, // [138:138] is the sub-list for method input_type
+	138, // [138:138] is the sub-list for extension type_name
+	138, // [138:138] is the sub-list for extension extendee
+	0,   // [0:138] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -11899,14 +12014,14 @@ func file_llmos_v1_types_proto_init() {
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[23].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      24,
-			NumMessages:   81,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -93,7 +93,7 @@ var deniedRPCs = strings.Fields(`
 	WatchRoutes ConnectReplica ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
 	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask ChangeRounds GetRounds
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
-	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights
+	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights AgentService.ImportImage
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
 	AgentService.TestNode AgentService.RunNodeHook AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles AgentService.StoreSavedFiles
 	AgentService.GetGangList AgentService.ListManaged AgentService.DeleteManaged

@@ -44,7 +44,7 @@ func TestControlPlaneKeepsItsPromises(t *testing.T) {
 	kinds := []string{"restored", "continued", "resumed-run", "array-read", "delivered", "weights.accepted", "checkpoint.from_store", "checkpoint.not_evaluated", "service.revised",
 		"deleted-in-old-zone", "bad-gpu", "pool.removed", "released", "retired", "maintained", "handed-over", "replica-moved", "held-for-prolog", "billed-lost-task",
 		"stop-replica", "shell-restored", "volume-reused", "volume-fallback", "volume-confirmed", "volume-returned", "volume-full",
-		"volume-saved", "volume-repaired", "volume-torn", "damage-volume",
+		"image-imported", "volume-saved", "volume-repaired", "volume-torn", "damage-volume",
 		"move-to-site", "round-closed", "rounds-dropped", "rounds-continued", "rounds-deleted", "site-read-snapshot", "damage-part",
 		"LEFT_OUT_REASON_LATE", "LEFT_OUT_REASON_NOT_FINITE", "LEFT_OUT_REASON_OTHER_WEIGHTS", "site-missed-6-rounds"}
 	for _, fault := range faultKinds {
@@ -87,6 +87,7 @@ type cluster struct {
 	cloud    *cloud
 	operator operator
 	bill     bill
+	imports  []imageImport
 
 	usesTrees  bool
 	countsLogs bool               // false for agents that predate Node.local_data
@@ -108,7 +109,7 @@ func runCluster(w *World, covered coverage) {
 	config := controller.Config{LeaderID: "s-1", JobRetention: Pick(w, 30*time.Second, time.Hour), AttemptKey: attemptKey, ProofKey: []byte("key")}
 	config.AwaitsPoolHosts = func(jobID string) bool { return c.loops != nil && c.loops.pools.AwaitsHosts(jobID) }
 	c.Servers = NewServers(w, ServerOptions{Controller: config, FaultsUntil: faultsUntil, AfterEntry: c.promises.checkEntry,
-		Batches: !w.OneIn(8), HasOldAgents: w.OneIn(6), VerifyEvery: 200})
+		Batches: !w.OneIn(8), HasOldAgents: w.OneIn(6), VerifyEvery: 200, ImportImage: c.startImport})
 	c.Machine.SetArchiver(func(_ uint64, jobs []state.ArchivedJob) error {
 		for _, archived := range jobs {
 			c.archive[archived.Job.Id] = archived.Job
@@ -171,6 +172,7 @@ func (c *cluster) tick() {
 	c.Tick()
 	c.loops.serveCalls()
 	c.cloud.tick()
+	c.continueImports()
 	for _, n := range c.nodes {
 		n.tick()
 	}

@@ -21,8 +21,9 @@ var unsimulatedFields = map[string][]string{
 	},
 	"continueTrainer sets it through the CLI's code, without a file": {"resume"},
 	"it configures a process, and the simulated nodes start none": {
-		"workdir", "user", "image", "args", "mounts", "driver", "stop_signal", "warn_signal", "idle_after", "log_max", "resources.pids", "secrets.env",
-		"secrets.hide", "service.health", "service.engine", "queues.run_as", "queues.account", "queues.isolated", "queues.nested_containers",
+		"workdir", "user", "args", "mounts", "driver", "stop_signal", "warn_signal", "idle_after", "log_max", "resources.pids",
+		"secrets.env", "secrets.hide",
+		"service.health", "service.engine", "queues.run_as", "queues.account", "queues.isolated", "queues.nested_containers",
 	},
 	"it selects files, and simulated content has none": {
 		"checkpoint.restore", "checkpoint.model", "inputs.layout", "inputs.use",

@@ -44,7 +44,7 @@ var jobOptions = []struct {
 // taskShapes lists the role fields of a mixed job. Each entry is a feature.
 var taskShapes = []string{
 	"count: 2, resources: {gpus: 1, gpu_model: H100, numa: true}",
-	"tasks: 3, resources: {gpu_share: 0.5}, grace: 3s",
+	"tasks: 3, resources: {gpu_share: 0.5}, grace: 3s, image: app",
 	"count: 1..3, resources: {gpus: 1, gpu_memory: 40Gi}",
 	"count: 2, resources: {cpu: 100m, disk: 1Gi}, ports: [metrics], framework: pytorch",
 	"count: 2, outputs: [{path: out, artifact: result-QUEUE, tag: newest, keep: 1m, size: 1Gi}]",

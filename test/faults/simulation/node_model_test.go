@@ -112,6 +112,7 @@ func (n *node) Inventory() *pb.Node {
 	inventory.HasTaskHooks = true
 	inventory.HookFailures = n.prolog.reports()
 	inventory.HookFailure = hooks.Summary(inventory.HookFailures)
+	inventory.Engine = n.containerEngine()
 	n.addSiteAddress(inventory)
 	if n.hasBadGPU {
 		inventory.Devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED

@@ -29,6 +29,8 @@ type promises struct {
 	lost        map[string]bool    // digests of the content whose last copy a fault has destroyed
 	undelivered map[string]bool    // IDs of the finished jobs about which ada has not heard
 
+	images map[string]string // the reference that each job or array has run
+
 	versionDigests map[string]string // by NAME@VERSION, including the deleted versions
 
 	lastChange      string
@@ -200,6 +202,7 @@ func (p *promises) checkStart(t *task) {
 	job := t.job()
 	p.checkArrayInput(t)
 	p.checkShellFiles(t)
+	p.checkImage(t)
 	run := job.GetSpec().GetLabels()[runLabel]
 	if run == "" {
 		return

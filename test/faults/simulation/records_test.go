@@ -27,7 +27,7 @@ func (p *promises) checkRecords(before *state.State) {
 		return
 	}
 	for a := range st.Artifacts() {
-		if a == before.Artifact(a.Name) {
+		if a == before.Artifact(a.Name) || a.Purpose.GetKind() == stored.Image { // no earlier release has images
 			continue
 		}
 		if want := stored.Purpose(nil, a.Name, st.ArtifactVersion(a.Name, a.Newest)); !proto.Equal(a.Purpose, want) {

@@ -177,7 +177,7 @@ func (p *promises) checkContentSurvives(st *state.State, n *node) {
 		}
 	}
 	for v := range st.NodeArtifacts(n.id) {
-		if v.Store.GetStoredMs() == 0 {
+		if v.Store.GetStoredMs() == 0 && v.Image == nil { // llmos imports an image again
 			check(v.ManifestSha256, v.NodeIds)
 		}
 	}

@@ -33,6 +33,8 @@ type ServerOptions struct {
 	VerifyEvery int
 	// AfterEntry is called after each log entry but the first.
 	AfterEntry func(before *state.State, commands []*pb.Command, results []*pb.Result)
+	// ImportImage starts a call of a node. It may be nil if no node has a sandbox for images.
+	ImportImage func(controller.ImportImage)
 }
 
 // Servers simulates the servers as one state machine and the controller of the current leader. As in
@@ -218,6 +220,8 @@ func (s *Servers) executeEffects() {
 		switch e := effect.(type) {
 		case controller.ProposeCommands:
 			s.proposals = append(s.proposals, e)
+		case controller.ImportImage:
+			s.options.ImportImage(e)
 		case controller.SendMessage:
 			if session := s.sessions[e.NodeID]; session != nil && session.id == e.Session {
 				session.toAgent = append(session.toAgent, proto.CloneOf(e.Message))

@@ -34,6 +34,8 @@ type task struct {
 
 	volumeDirs []*volumeDir
 
+	image *pb.FoundImage // nil until a task with an image is ready
+
 	prologDone    bool
 	waitsSilently bool // llmos why had no reason at the last check
 
@@ -104,7 +106,7 @@ func (t *task) continueStop() {
 }
 
 func (t *task) report() *pb.TaskReport {
-	r := &pb.TaskReport{State: pb.TaskState_TASK_STATE_ASSIGNED, Ready: t.Phase == reconcile.Ready}
+	r := &pb.TaskReport{State: pb.TaskState_TASK_STATE_ASSIGNED, Ready: t.Phase == reconcile.Ready, Image: t.image}
 	switch t.Phase {
 	case reconcile.Ended:
 		r = proto.CloneOf(t.exit)
@@ -129,6 +131,8 @@ func (t *task) tick() {
 		if t.passesProlog() && t.openVolumes() {
 			t.stage()
 		}
+	case t.Phase == reconcile.Ready:
+		t.rejectOtherImage()
 	case t.Phase == reconcile.Stopping:
 		t.continueStop()
 	case t.Phase != reconcile.Running || a.JobName == shellJob:
@@ -148,7 +152,7 @@ func (t *task) tick() {
 
 func (t *task) stage() {
 	a := t.Assignment
-	needed := []*pb.Holding{a.Resume, a.Weights.GetTarget().GetContent()}
+	needed := []*pb.Holding{a.Resume, a.Weights.GetTarget().GetContent(), a.ImageContent.GetContent()}
 	for _, in := range a.Inputs {
 		needed = append(needed, in.Content)
 	}
@@ -163,8 +167,12 @@ func (t *task) stage() {
 			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: 125, Blameless: true, Reason: "staging failed"})
 		}
 	case a.Hold:
+		t.resolveImage()
 		t.setPhase(reconcile.Ready)
 	default:
+		if a.ImageContent != nil {
+			t.resolveImage()
+		}
 		t.startProgram()
 	}
 }

@@ -362,6 +362,15 @@ func (e *Engine) loadImage(ctx context.Context, image string, dirs []string, cha
 // engineUser is the passwd entry of a user that exists only in the images.
 const engineUser = "app:x:54321:54321::/home/app:/bin/sh\n"
 
+// BaseLayer returns the files of EngineImage as a tar archive.
+func BaseLayer() ([]byte, error) {
+	archive, err := engineArchive([]string{"tmp/"})
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(archive)
+}
+
 // engineArchive returns a tar archive of an image's root file system. The given directories are
 // created world-writable.
 func engineArchive(dirs []string) (io.Reader, error) {

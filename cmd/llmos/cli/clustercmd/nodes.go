@@ -231,6 +231,9 @@ func containerRuntimeCell(e *pb.ContainerEngine) clibase.TableCell {
 	if e.GetKind() == "" && e.GetSocket() != "" {
 		return clibase.TableCell{Text: "unreachable", Color: clibase.ColorYellow}
 	}
+	if e.GetSandboxArchitecture() != "" {
+		return clibase.PlainCell(strings.TrimSuffix("llmos,"+e.Kind, ","))
+	}
 	return clibase.PlainCell(cmp.Or(e.GetKind(), "-"))
 }
 

@@ -38,7 +38,7 @@ jobs receive it. The servers store secrets encrypted.
 
 To pass a secret to a job, use "llmos run --secret" or the "secrets" field of the job file.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
-	cmd.AddCommand(secretSetCommand(a), secretListCommand(a), secretRemoveCommand(a))
+	cmd.AddCommand(secretSetCommand(a), secretLoginCommand(a), secretListCommand(a), secretRemoveCommand(a))
 	return cmd
 }
 

@@ -84,6 +84,16 @@ func ShowExplanation(a *clibase.App, e *pb.Explanation, verbose bool) {
 	}
 	datacmd.ShowCheckpointProtection(a, e.CheckpointProtection)
 	showRounds(a, e, verbose)
+	for _, pinned := range e.Images {
+		name := clibase.SanitizeLine(pinned.Name)
+		if pinned.Image != nil {
+			a.Printf("image %s is pinned to %s\n", name, clibase.SanitizeLine(pinned.Image.Reference))
+		}
+		if pinned.ImportProblem != "" {
+			problem := clibase.SanitizeLine(pinned.ImportProblem)
+			a.Printf("image %s needs a container runtime, because its import failed: %s\n", name, problem)
+		}
+	}
 	for _, network := range e.Network {
 		a.Printf("network %s\n", clibase.SanitizeLine(network))
 	}
