@@ -145,6 +145,7 @@ var taskVariables = map[string][]envRow{
 		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", inlineCode(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
 		{"HOME", inEveryTask, "A private directory of the task, or the Unix user's own home directory. See [Home directory](sandbox.md#home-directory)."},
 		{"PWD", "The task has the [stable working directory](../jobs/environment.md#working-directory).", "The working directory."},
+		{"HOSTNAME", "The task runs an image without Apptainer.", "The host name of the node."},
 		{"USER", inEveryTask, "The name of the Unix user that runs the task."},
 		{"LANG", inEveryTask, "`C.UTF-8`."},
 		{"TMPDIR", inEveryTask, "A private temporary directory, which the attempt's tasks on a node share. In a container, the value is `/tmp`."},
