@@ -171,11 +171,33 @@ func OutdatedCDIError(err error) error {
 	return starterror.Wrap(starterror.Node, false, fmt.Errorf(message, err))
 }
 
+// cdiHookStages are the stages of an OCI runtime that precede the change of the root, in their order.
+var cdiHookStages = []string{"prestart", "createRuntime", "createContainer"}
+
+// deviceNodeHook stops NVIDIA's libraries from creating device files. The hook fails without the container's /proc, which is
+// mounted after the hooks. A task does not need the hook, because it lacks CAP_MKNOD.
+const deviceNodeHook = "disable-device-node-modification"
+
+func (e CDIEdits) hooksToRun() (hooks []CDIHook, err error) {
+	stage := func(hook CDIHook) int { return slices.Index(cdiHookStages, hook.Name) }
+	for _, hook := range e.Hooks {
+		if stage(hook) < 0 {
+			return nil, OutdatedCDIError(fmt.Errorf("llmos does not run %s hooks", hook.Name))
+		}
+		if !slices.Contains(hook.Args, deviceNodeHook) {
+			hooks = append(hooks, hook)
+		}
+	}
+	slices.SortStableFunc(hooks, func(a, b CDIHook) int { return cmp.Compare(stage(a), stage(b)) })
+	return hooks, nil
+}
+
 // RunHooks runs the hooks that precede the change of a container's root. A hook reads the container's state from stdin,
 // and finds root in the file config.json in bundle. Hooks run as root on the image's files, so they get none of its variables.
 func (e CDIEdits) RunHooks(ctx context.Context, bundle, root string) error {
-	if len(e.Hooks) == 0 {
-		return nil
+	hooks, err := e.hooksToRun()
+	if len(hooks) == 0 {
+		return err
 	}
 	const ociVersion = "1.2.0"
 	config, _ := json.Marshal(map[string]any{"ociVersion": ociVersion, "root": map[string]string{"path": root}})
@@ -186,10 +208,7 @@ func (e CDIEdits) RunHooks(ctx context.Context, bundle, root string) error {
 		"pid": unix.Gettid(), "bundle": bundle})
 	ctx, cancel := context.WithTimeout(ctx, cdiHookTimeout)
 	defer cancel()
-	for _, hook := range e.Hooks {
-		if hook.Name != "createContainer" {
-			return OutdatedCDIError(fmt.Errorf("llmos does not run %s hooks", hook.Name))
-		}
+	for _, hook := range hooks {
 		var output outputTail
 		cmd := exec.CommandContext(ctx, hook.Path)
 		cmd.Args = hook.Args

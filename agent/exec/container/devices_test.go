@@ -35,9 +35,9 @@ func writeCDISpec(t *testing.T, file func(name string) string) (dir string) {
 func TestGPUsResolveToCDIDeviceNames(t *testing.T) {
 	known := loadCDIDevices([]string{writeCDISpec(t, func(name string) string { return "/dev/" + name }), "/no/such"})
 	for _, c := range []struct{ files, ids, want, missing string }{
-		{"/dev/nvidia1 /dev/nvidia0", "GPU-a GPU-b", "nvidia.com/gpu=0 nvidia.com/gpu=GPU-b", ""},
-		{"/dev/nvidia0", "GPU-x", "nvidia.com/gpu=GPU-b", ""}, // The ID GPU-x is unknown, so the GPU is matched by its device file.
-		{"/dev/nvidia3", "MIG-c", "nvidia.com/gpu=MIG-c", ""},
+		{"/dev/nvidia1 /dev/nvidia0", "GPU-a GPU-b", "0 GPU-b", ""},
+		{"/dev/nvidia0", "GPU-x", "GPU-b", ""}, // The ID GPU-x is unknown, so the GPU is matched by its device file.
+		{"/dev/nvidia3", "MIG-c", "MIG-c", ""},
 		{"/dev/nvidia1", "MIG-1", "", "MIG-1"}, // A MIG slice is never matched by device file, because that would expose the whole GPU.
 		{"/dev/nvidia7", "GPU-7", "", "GPU-7"},
 	} {
