@@ -14,7 +14,7 @@
 set -u
 root=$(cd "$(dirname "$0")/../.." && pwd) || exit 2
 here=$root/test/gpu
-all_parts='host inventory models domain rows tested numbers files mig shares watchdog stranger pagecache restart docker podman ranks roles services shared hosts llama vllm sglang'
+all_parts='host inventory models domain rows tested numbers files mig shares watchdog stranger pagecache restart image docker podman ranks roles services shared hosts llama vllm sglang'
 if [[ ${1:-} == -* ]]; then
   printf '%s\n' 'usage: llmos-gpu-check [DIRECTORY [PART...]]' '' "Tests llmos on this host's GPUs, and writes a report to DIRECTORY." \
     "Parts: $all_parts" "Manual: $root/docs/admin/gpu-check.md"

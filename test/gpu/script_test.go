@@ -71,6 +71,32 @@ func TestVerdictsAndExitCode(t *testing.T) {
 	}
 }
 
+// TestImageVerdicts replaces the cluster with the answers of its commands.
+func TestImageVerdicts(t *testing.T) {
+	const (
+		skipped = "skip  demo       GPUs in an imported image: "
+		started = "pass  demo       an image starts in the agent's sandbox\n"
+		usesGPU = "  demo       a container sees only its allocated GPU, and allocates GPU memory"
+	)
+	for _, c := range []struct{ settings, want string }{
+		{"uid=1000", skipped + "only an agent that runs as root imports images"},
+		{"architecture=", skipped + "the agent needs Linux 5.12"},
+		{"failing=plain cause='registry docker.io is unreachable'", skipped + "the agent cannot download"},
+		{"failing=plain", "FAIL  demo       an image starts in the agent's sandbox: broken\n"},
+		{"failing=gpu", started + "FAIL" + usesGPU + ": broken\n"},
+		{"", started + "pass" + usesGPU + "\n"},
+	} {
+		got, _ := runWithScriptFunctions(t, `uid=0 architecture=amd64 failing='' cause=broken llmos=why jobs=/jobs
+id() { echo $uid; }; gpu_count() { echo 1; }; node() { echo "$architecture"; }; why() { echo "$cause"; }
+start() { if [[ $* == *--gpus* ]]; then echo gpu; else echo plain; fi; }
+ended() { :; }; is() { [ "$1" != "$failing" ]; }; succeeds() { why; is "$1"; }; device_arguments() { :; }; relay_job() { :; }
+`+c.settings+"\npart_image; true")
+		if !strings.HasPrefix(got, c.want) {
+			t.Errorf("with %q, part_image printed\n%swant %s", c.settings, got, c.want)
+		}
+	}
+}
+
 // TestNCCLTransportVerdicts replaces the cluster with a job log from two hosts.
 func TestNCCLTransportVerdicts(t *testing.T) {
 	const usesTCP = "FAIL  demo       %s: NCCL uses TCP although both hosts have an active RDMA port\n"

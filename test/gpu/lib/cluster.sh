@@ -104,11 +104,12 @@ stop_process() {
   [ -z "$1" ] || { kill "$1" && wait "$1"; } 2>/dev/null
 }
 
-# start_agent [SOCKET]: without SOCKET, the agent uses no container runtime.
+# start_agent [SOCKET]: without SOCKET, the agent uses no container runtime. With SOCKET, the
+# runtime runs every image.
 start_agent() {
   LLMOS_TOKEN=$token background "$logs/agent" "$llmos" agent --config "$work/agent.yaml" --data-dir "$work/agent" --listen "$address:$((port + 1))" --join "$address:$port" --name first \
     --port-range "$task_ports" --stranger-memory 1Gi --timing fast --shutdown-deadline off --engine "${1:-$work/none.sock}" --allow-mount "$jobs:ro" \
-    ${shared_dir:+--shared-dir "$shared_dir"}
+    ${1:+--no-image-sandbox} ${shared_dir:+--shared-dir "$shared_dir"}
   agent=$started
 }
 

@@ -43,6 +43,35 @@ EOF
   relay_job "" "$(start "$work/mig.yaml")" 120
 }
 
+check_image=${LLMOS_CHECK_IMAGE:-docker.io/library/python:3.12-slim}
+in_container() { start --image "$check_image" --mount "$jobs:/check:ro" --memory 2Gi "$@"; }
+
+# part_image runs an image in the agent's own sandbox. The agent has no container runtime to fall back to.
+part_image() {
+  local id claim="GPUs in an imported image"
+  [ "$(id -u)" = 0 ] || { skip "$claim: only an agent that runs as root imports images; run the script with sudo"; return; }
+  needs_gpus 1 "$claim" || return
+  if [ -z "$(node "n['engine']['sandbox_architecture']")" ]; then
+    skip "$claim: the agent needs Linux 5.12, overlay mounts and a CDI file; to create the file, run nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"
+    return
+  fi
+  id=$(in_container -- python3 -c pass)
+  imported() { ended "$id" || "$llmos" why "$id" 2>&1 | grep -q 'is unreachable'; }
+  [ -z "$id" ] || within 300 imported
+  if ! is "$id" SUCCEEDED && "$llmos" why "$id" 2>&1 | grep -q 'is unreachable\|not found in registry\|requires a login'; then
+    skip "$claim: the agent cannot download $check_image; set LLMOS_CHECK_IMAGE to a public image with python3"
+    return
+  fi
+  check "an image starts in the agent's sandbox" succeeds "$id" 1 && check_container_gpus
+}
+
+check_container_gpus() {
+  local files
+  check "a container sees only its allocated GPU, and allocates GPU memory" succeeds "$(in_container --gpus 1 -- python3 /check/hold.py libcuda.so.1 1e9 1)" 120
+  mapfile -t files < <(device_arguments)
+  relay_job "" "$(in_container --gpus 1 -- python3 /check/probe.py files "${files[@]}")" 120
+}
+
 part_docker() { check_runtime Docker "${LLMOS_CHECK_DOCKER:-/run/docker.sock}"; }
 part_podman() { check_runtime Podman "${LLMOS_CHECK_PODMAN:-/run/podman/podman.sock}"; }
 
@@ -63,13 +92,12 @@ check_runtime() {
 }
 
 check_containers() {
-  local name=$1 image=${LLMOS_CHECK_IMAGE:-docker.io/library/python:3.12-slim} version id files claim="GPUs in a container"
+  local name=$1 version id claim="GPUs in a container"
   version=$(node "n['engine']['version']")
   record "$name" echo "$version"
-  in_container() { start --image "$image" --mount "$jobs:/check:ro" --memory 2Gi "$@"; }
   id=$(in_container -- python3 /check/probe.py syscalls)
   if [ -n "$id" ] && within 300 ended "$id" && ! is "$id" SUCCEEDED && "$llmos" why "$id" 2>&1 | grep -q 'could not be pulled'; then
-    skip "containers: $name cannot pull $image; set LLMOS_CHECK_IMAGE to an image with python3"
+    skip "containers: $name cannot pull $check_image; set LLMOS_CHECK_IMAGE to an image with python3"
     return
   fi
   relay_job "" "$id" 1
@@ -79,8 +107,6 @@ check_containers() {
   elif [ "$(node "n['engine']['cdi'] or n['engine']['nvidia_runtime']")" != True ] && ! grep -qs nvidia.com/gpu /etc/cdi/* /var/run/cdi/*; then
     skip "$claim: the host has neither a CDI file for the GPUs nor the NVIDIA runtime"
   else
-    check "a container sees only its allocated GPU, and allocates GPU memory" succeeds "$(in_container --gpus 1 -- python3 /check/hold.py libcuda.so.1 1e9 1)" 120
-    mapfile -t files < <(device_arguments)
-    relay_job "" "$(in_container --gpus 1 -- python3 /check/probe.py files "${files[@]}")" 120
+    check_container_gpus
   fi
 }
