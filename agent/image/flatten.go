@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -43,95 +44,135 @@ type member struct {
 	data *dirtree.Entry // nil if the data is not available
 }
 
-// node is a file or a directory of the flattened tree. The hard links to a file are the same node.
+// node is a file or a directory of a tree. The hard links to a file are the same node.
 type node struct {
 	*member
+	metadata metadata
 	children map[string]*node // nil unless the node is a directory
+	isOpaque bool             // the directory hides the entries of lower layers
 }
 
-func newDir(m *member) *node { return &node{member: m, children: map[string]*node{}} }
+// metadata starts as that of the node's member. A hard link changes it, while the member stays as its layer has it.
+type metadata struct {
+	mode       fs.FileMode
+	modified   int64
+	attributes string
+}
 
-// implicitDir describes a directory that no layer lists.
-var implicitDir = &member{Mode: fs.ModeDir | 0o755}
+func newNode(m *member) *node {
+	n := &node{member: m, metadata: metadata{m.Mode, m.Modified, m.Attributes}}
+	if m.Mode.IsDir() {
+		n.children = map[string]*node{}
+	}
+	return n
+}
 
-// flatten applies layers from the bottom up.
+var (
+	implicitDir = &member{Mode: fs.ModeDir | 0o755} // a parent that its layer does not list
+	whiteout    = &member{Mode: fs.ModeIrregular}
+)
+
+// flatten applies layers from the bottom up. Like Docker's storage driver overlay2, it unpacks each layer to a tree of its own,
+// and then merges that tree with the lower ones. A path in a layer therefore follows only the symbolic links of that layer.
 func flatten(layers [][]member) (*node, error) {
-	root := newDir(implicitDir)
+	root := newNode(implicitDir)
 	for _, layer := range layers {
-		for _, m := range layer { // a whiteout does not affect its own layer, wherever the archive has it
-			root.applyWhiteout(m.Name)
-		}
+		upper := newNode(implicitDir)
 		for i := range layer {
-			if err := root.add(&layer[i]); err != nil {
+			if err := upper.add(&layer[i], root); err != nil {
 				return nil, fmt.Errorf("%q: %w", layer[i].Name, err)
 			}
 		}
+		upper.isOpaque = false // an overlay ignores the mark on its root
+		root.merge(upper)
 	}
 	return root, nil
 }
 
-func (root *node) applyWhiteout(name string) {
-	parent, base := path.Split(name)
-	hidden, isWhiteout := strings.CutPrefix(base, whiteoutPrefix)
-	if !isWhiteout {
-		return
-	}
-	dir := root
-	for element := range strings.FieldsFuncSeq(parent, isSlash) {
-		if dir = dir.children[element]; dir == nil {
-			return
-		}
-	}
-	if base == opaqueName {
+// merge applies a directory of a layer to dir.
+func (dir *node) merge(upper *node) {
+	dir.metadata = upper.metadata
+	if upper.isOpaque {
 		clear(dir.children)
 	}
-	delete(dir.children, hidden)
+	for name, child := range upper.children {
+		switch lower := dir.children[name]; {
+		case child.member == whiteout:
+			delete(dir.children, name)
+		case child.children == nil:
+			dir.children[name] = child
+		case lower == nil || lower.children == nil:
+			dir.children[name] = newNode(implicitDir)
+			fallthrough
+		default:
+			dir.children[name].merge(child)
+		}
+	}
 }
 
 func isSlash(r rune) bool { return r == '/' }
 
-func (root *node) add(m *member) error {
+// add unpacks m in the tree of its layer. lower is the root of the merged lower layers.
+func (root *node) add(m *member, lower *node) error {
 	parent, base := path.Split(m.Name)
 	if base == "" || strings.Contains(parent, "/"+whiteoutPrefix) {
 		return nil
 	}
-	dir, err := root.openDir(parent)
-	if err != nil || strings.HasPrefix(base, whiteoutPrefix) {
+	dir, err := root.openDir(parent, true)
+	if err != nil {
 		return err
 	}
+	hidden, isWhiteout := strings.CutPrefix(base, whiteoutPrefix)
 	switch old := dir.children[base]; {
+	case base == opaqueName:
+		dir.isOpaque = true
+	case isWhiteout && dir.children[hidden] != nil: // a whiteout does not affect its own layer
+		dir.children[hidden].isOpaque = true
+	case isWhiteout:
+		dir.children[hidden] = newNode(whiteout)
 	case m.IsHardLink:
-		target, err := root.find(m.Link)
-		if err != nil {
-			return err
+		target := cmp.Or(root.findFile(m.Link), lower.findFile(m.Link))
+		if target == nil {
+			return fmt.Errorf("the target %q of the hard link is missing or is a directory", m.Link)
 		}
 		dir.children[base] = target
-	case !m.Mode.IsDir():
-		dir.children[base] = &node{member: m}
-	case old != nil && old.children != nil:
-		old.member = m
+		return target.applyHardLink(m)
+	case m.Mode.IsDir() && old != nil && old.children != nil:
+		old.metadata = newNode(m).metadata
 	default:
-		dir.children[base] = newDir(m)
+		dir.children[base] = newNode(m)
 	}
 	return nil
 }
 
-// find returns the target of a hard link.
-func (root *node) find(name string) (*node, error) {
-	parent, base := path.Split(name)
-	dir, err := root.openDir(parent)
-	if err != nil {
-		return nil, err
+// applyHardLink gives a regular file the metadata of a link to it, as unpacking the link would.
+func (n *node) applyHardLink(link *member) error {
+	if !n.Mode.IsRegular() {
+		return nil
 	}
-	target := dir.children[base]
-	if target == nil || target.children != nil {
-		return nil, fmt.Errorf("the target %q of the hard link is missing or is a directory", name)
+	n.metadata = metadata{link.Mode, link.Modified, mergeAttributes(n.metadata.attributes, link.Attributes)}
+	if len(n.metadata.attributes) > maxAttributesBytes {
+		return errors.New("the file has too many extended attributes")
 	}
-	return target, nil
+	return nil
 }
 
-// openDir returns the directory at a path, and creates the missing directories. Symbolic links cannot leave root.
-func (root *node) openDir(name string) (*node, error) {
+// findFile returns nil if name is missing or is a directory.
+func (root *node) findFile(name string) *node {
+	parent, base := path.Split(name)
+	dir, err := root.openDir(parent, false)
+	if err != nil {
+		return nil
+	}
+	target := dir.children[base]
+	if target == nil || target.children != nil || target.member == whiteout {
+		return nil
+	}
+	return target
+}
+
+// openDir returns the directory at a path, and can create the missing directories. Symbolic links cannot leave root.
+func (root *node) openDir(name string, create bool) (*node, error) {
 	stack := []*node{root}
 	rest := strings.FieldsFunc(name, isSlash)
 	for links := 0; len(rest) > 0; {
@@ -146,8 +187,14 @@ func (root *node) openDir(name string) (*node, error) {
 		case next != nil && next.children != nil:
 			stack = append(stack, next)
 		case next == nil || next.Mode&fs.ModeSymlink == 0:
-			dir.children[element] = newDir(implicitDir)
-			stack = append(stack, dir.children[element])
+			if !create {
+				return nil, fs.ErrNotExist
+			}
+			created := newNode(implicitDir)
+			created.metadata.mode |= dir.metadata.mode & fs.ModeSetgid // as with mkdir
+			created.isOpaque = next != nil                             // the replaced entry has hidden the lower layers
+			dir.children[element] = created
+			stack = append(stack, created)
 		case links == maxSymlinks:
 			return nil, errors.New("the path has a loop of symbolic links")
 		default:
@@ -185,9 +232,12 @@ func (n *node) appendEntries(entries []dirtree.Entry, name string) ([]dirtree.En
 		return entries, nil
 	}
 	e.Path = name
-	e.Mode = n.Mode
-	e.Modified = n.Modified
-	e.Xattrs = n.Attributes
+	e.Mode = dirtree.StoredMode(n.metadata.mode)
+	e.Modified = n.metadata.modified
+	e.Xattrs = n.metadata.attributes
+	if e.Mode != n.metadata.mode {
+		e.Xattrs += encodeMode(n.metadata.mode)
+	}
 	entries = append(entries, e)
 	var err error
 	for _, child := range slices.Sorted(maps.Keys(n.children)) {

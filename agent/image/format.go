@@ -7,6 +7,7 @@ package image
 import (
 	"encoding/json"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net/url"
 	"os"
@@ -28,8 +29,14 @@ const (
 	layersName = "layers"      // a layerRecord for each layer, named after the layer's digest
 )
 
-// ownerAttribute has the numeric owner of an entry that does not belong to root.
-const ownerAttribute = "llmos.owner"
+const (
+	// ownerAttribute has the numeric owner of an entry that does not belong to root.
+	ownerAttribute = "llmos.owner"
+	// modeAttribute has the mode of a sticky file or a setuid directory, because dirtree stores neither bit.
+	modeAttribute = "llmos.mode"
+)
+
+func encodeMode(mode fs.FileMode) string { return fmt.Sprintf("%s=\"%d\"\n", modeAttribute, mode) }
 
 // encodeAttributes returns the value of dirtree.Entry.Xattrs. It keeps only the extended attributes of users, because the
 // others grant capabilities or control overlays.
@@ -46,14 +53,38 @@ func encodeAttributes(uid, gid int, paxRecords map[string]string) string {
 	return text.String()
 }
 
+// mergeAttributes returns the owner and the attributes of newer, and the other extended attributes of older.
+func mergeAttributes(older, newer string) string {
+	replaced := map[string]bool{ownerAttribute: true}
+	for line := range strings.Lines(newer) {
+		name, _, _ := strings.Cut(line, "=")
+		replaced[name] = true
+	}
+	var text strings.Builder
+	text.WriteString(newer)
+	for line := range strings.Lines(older) {
+		if name, _, _ := strings.Cut(line, "="); !replaced[name] {
+			text.WriteString(line)
+		}
+	}
+	return text.String()
+}
+
 // NeededEntries returns the part of a stored image that a task needs.
 func NeededEntries(t *dirtree.Tree) *dirtree.Tree {
 	return t.Select(func(e *dirtree.Entry) bool { return e.Path != layersName })
 }
 
-// Finish sets the owners and the extended attributes of the entries of t, which have been extracted in dir.
+// Finish applies Entry.Xattrs and the times of symbolic links. The entries of t have been extracted in dir.
 func Finish(t *dirtree.Tree, dir string) error {
 	for _, e := range t.Entries {
+		if e.IsSymlink() && e.Modified != 0 {
+			modified := unix.NsecToTimespec(e.ModTime().UnixNano())
+			times := []unix.Timespec{modified, modified}
+			if err := unix.UtimesNanoAt(unix.AT_FDCWD, filepath.Join(dir, e.Path), times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+				return fmt.Errorf("%s: %w", e.Path, err)
+			}
+		}
 		for line := range strings.Lines(e.Xattrs) {
 			if err := setAttribute(filepath.Join(dir, e.Path), line); err != nil {
 				return fmt.Errorf("%s: %w", e.Path, err)
@@ -63,7 +94,7 @@ func Finish(t *dirtree.Tree, dir string) error {
 	return nil
 }
 
-// setAttribute applies one line of encodeAttributes. The parents of path are directories, so no link is followed.
+// setAttribute applies one line of Entry.Xattrs. The parents of path are directories, so no link is followed.
 func setAttribute(path, line string) error {
 	name, quoted, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
 	value, err := strconv.Unquote(quoted)
@@ -77,6 +108,9 @@ func setAttribute(path, line string) error {
 		}
 		return unix.Lchown(path, uid, gid)
 	}
+	if name == modeAttribute {
+		return setMode(path, value)
+	}
 	if name, err = url.QueryUnescape(name); err != nil || !strings.HasPrefix(name, "user.") {
 		return err
 	}
@@ -85,6 +119,24 @@ func setAttribute(path, line string) error {
 		return nil
 	}
 	return err
+}
+
+// setMode applies the value of modeAttribute. It follows no link, and makes no file setuid or setgid.
+func setMode(path, value string) error {
+	mode, err := strconv.ParseUint(value, 10, 32)
+	if err != nil {
+		return err
+	}
+	info, err := os.Lstat(path)
+	switch {
+	case err != nil:
+		return err
+	case info.IsDir():
+		return os.Chmod(path, fs.FileMode(mode))
+	case info.Mode().IsRegular():
+		return os.Chmod(path, fs.FileMode(mode)&(fs.ModePerm|fs.ModeSticky))
+	}
+	return nil
 }
 
 // Open returns the root directory and the configuration of an image that has been unpacked in dir.

@@ -7,10 +7,13 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
+	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
@@ -24,6 +27,7 @@ type layerOf = []imagetest.Entry
 
 var (
 	file     = imagetest.File
+	dir      = imagetest.Dir
 	symlink  = imagetest.Symlink
 	hardLink = imagetest.HardLink
 )
@@ -110,7 +114,7 @@ func TestImportAppliesLayersInsideTheRoot(t *testing.T) {
 		want   string
 	}{
 		"a name above the root":         {[]layerOf{{file("../../a", "1"), file("/b", "2")}}, "a=1 b=2"},
-		"a file below an absolute link": {[]layerOf{{symlink("l", "/etc")}, {file("l/passwd", "1")}}, "etc/ etc/passwd=1 l->/etc"},
+		"a file below an absolute link": {[]layerOf{{symlink("l", "/etc"), file("l/passwd", "1")}}, "etc/ etc/passwd=1 l->/etc"},
 		"a file below a rising link":    {[]layerOf{{symlink("l", "../.."), file("l/a", "1")}}, "a=1 l->../.."},
 		"a whiteout of the parent":      {[]layerOf{{file("d/a", "1")}, {file("d/.wh...", ""), file(".wh..", "")}}, "d/ d/a=1"},
 		"a whiteout":                    {[]layerOf{{file("d/a", "1"), file("b", "2")}, {file(".wh.d", "")}}, "b=2"},
@@ -118,11 +122,76 @@ func TestImportAppliesLayersInsideTheRoot(t *testing.T) {
 		"a replaced link target":        {[]layerOf{{file("a", "1"), hardLink("b", "a")}, {file("a", "2")}}, "a=2 b=1"},
 		"a deleted link target":         {[]layerOf{{file("a", "1"), hardLink("b", "../a")}, {file(".wh.a", "")}}, "b=1"},
 		"a repeated layer":              {[]layerOf{{file("a", "1")}, {file("a", "2")}, {file("a", "1")}}, "a=1"},
+		"a file below a lower link":     {[]layerOf{{file("d/a", "1"), symlink("l", "d")}, {file("l/b", "2")}}, "d/ d/a=1 l/ l/b=2"},
+		"a whiteout below a lower link": {[]layerOf{{file("d/a", "1"), symlink("l", "d")}, {file("l/.wh.a", "")}}, "d/ d/a=1 l/"},
+		"a whiteout below an own link":  {[]layerOf{{file("d/a", "1")}, {dir("d", 0), symlink("l", "d"), file("l/.wh.a", "")}}, "d/ l->d"},
+		"a replaced whiteout":           {[]layerOf{{file("d/a", "1")}, {file(".wh.d", ""), dir("d", 0)}}, "d/ d/a=1"},
+		"a whiteout after its entry":    {[]layerOf{{file("d/a", "1")}, {file("d/b", "2"), file(".wh.d", "")}}, "d/ d/b=2"},
+		"an opaque root":                {[]layerOf{{file("a", "1")}, {file(".wh..wh..opq", "")}}, "a=1"},
+		"a link to a lower file":        {[]layerOf{{file("d/a", "1")}, {hardLink("b", "d/a")}}, "b=1 d/ d/a=1"},
 		"a device":                      {[]layerOf{{file("disk", "1"), file("a", "1")}, {device}}, "a=1"},
 	} {
 		if _, got := im.mustLoad(im.publish(c.layers...), nil); got != c.want {
 			t.Errorf("with %s, the image has %q, want %q", name, got, c.want)
 		}
+	}
+}
+
+func TestUnpackedImageHasTheMetadataThatDockerGives(t *testing.T) {
+	with := func(e imagetest.Entry, mode, modified int64) imagetest.Entry {
+		e.Mode = mode
+		e.ModTime = time.Unix(modified, 0)
+		return e
+	}
+	lower := layerOf{
+		with(dir("unlisted", 0), 0o700, 1),
+		with(dir("setuid", 0), 0o4755, 2),
+		with(file("sticky", "1"), 0o7755, 3),
+		with(symlink("symlink", "sticky"), 0o777, 4),
+		with(file("linked", "1"), 0o600, 5),
+		with(hardLink("link", "linked"), 0o640, 6),
+		with(file("early", "1"), 0o644, -7),
+		with(dir("setgid", 0), 0o2775, 8),
+		file("setgid/unlisted/a", "1"),
+	}
+	im := newTestImporter(t, "")
+	content, _ := im.mustLoad(im.publish(lower, layerOf{file("unlisted/a", "1")}), nil)
+	tree, err := dirtree.Read(content)
+	if err != nil {
+		t.Fatal(err)
+	}
+	unpacked := t.TempDir()
+	if err := errors.Join(tree.Extract(t.Context(), unpacked, dirtree.ExtractOptions{}), Finish(tree, unpacked)); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{
+		"unlisted":        "drwxr-xr-x",
+		"setuid":          "durwxr-xr-x 2",
+		"sticky":          "trwxr-xr-x 3",
+		"symlink":         "Lrwxrwxrwx 4",
+		"linked":          "-rw-r----- 6",
+		"early":           "-rw-r--r-- 0",
+		"setgid/unlisted": "dgrwxr-xr-x",
+	} {
+		info, err := os.Lstat(filepath.Join(unpacked, rootName, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := info.Mode().String()
+		if seconds := info.ModTime().Unix(); seconds < 10 { // an unlisted directory has the time of the unpacking
+			got += fmt.Sprint(" ", seconds)
+		}
+		if got != want {
+			t.Errorf("%s has the mode and time %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestHardLinkReplacesOwnerAndAddsAttributes(t *testing.T) {
+	target := encodeAttributes(1, 2, map[string]string{"SCHILY.xattr.user.a": "old", "SCHILY.xattr.user.b": "old"})
+	link := encodeAttributes(0, 0, map[string]string{"SCHILY.xattr.user.a": "new"})
+	if got, want := mergeAttributes(target, link), "user.a=\"new\"\nuser.b=\"old\"\n"; got != want {
+		t.Errorf("the file has the attributes %q, want %q", got, want)
 	}
 }
 

@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"llmos/proto/util/humanize"
 	"llmos/transport/chunk"
@@ -190,19 +192,17 @@ func (s *spooler) readLayer(stream io.Reader) (members []member, err error) {
 }
 
 func newMember(h *tar.Header) (member, error) {
-	m := member{Name: path.Clean("/" + h.Name), Mode: dirtree.StoredMode(h.FileInfo().Mode()) &^ fs.ModeType}
-	m.Modified = dirtree.EncodeTime(h.ModTime)
+	m := member{Name: path.Clean("/" + h.Name), Mode: h.FileInfo().Mode() & (fs.ModePerm | fs.ModeSticky)}
+	m.Modified = encodeTime(h)
 	m.Attributes = encodeAttributes(h.Uid, h.Gid, h.PAXRecords)
 	switch h.Typeflag {
 	case tar.TypeReg, tar.TypeGNUSparse, tar.TypeCont:
-		m.Mode = m.Mode.Perm()
 		m.Size = h.Size
 	case tar.TypeDir:
-		m.Mode |= fs.ModeDir
+		m.Mode |= fs.ModeDir | h.FileInfo().Mode()&(fs.ModeSetuid|fs.ModeSetgid)
 	case tar.TypeSymlink:
 		m.Mode = fs.ModeSymlink | fs.ModePerm
 		m.Link = h.Linkname
-		m.Modified = 0
 	case tar.TypeLink:
 		m.IsHardLink = true
 		m.Link = path.Clean("/" + h.Linkname)
@@ -215,4 +215,15 @@ func newMember(h *tar.Header) (member, error) {
 		return m, invalidImagef("%.300q has an invalid owner, link target or extended attribute", m.Name)
 	}
 	return m, nil
+}
+
+// encodeTime replaces a time outside the years 1970 to 2262 with the Unix epoch. Like Docker, it keeps an earlier time of a
+// symbolic link.
+func encodeTime(h *tar.Header) int64 {
+	epoch := time.Unix(0, 0)
+	isTooEarly := h.ModTime.Before(epoch) && h.Typeflag != tar.TypeSymlink
+	if isTooEarly || h.ModTime.After(time.Unix(0, math.MaxInt64)) {
+		return dirtree.EncodeTime(epoch)
+	}
+	return dirtree.EncodeTime(h.ModTime)
 }
