@@ -65,7 +65,7 @@ func (spec *Spec) UseImage(dir, root string, config ImageConfig) error {
 	if err != nil {
 		return err
 	}
-	if spec.User == "" && spec.Account != nil {
+	if spec.User == "" && !container.IsRootUser(config.User) {
 		own = spec.withoutPrivateHome(dir, own)
 	}
 	host, _ := os.Hostname()
@@ -78,11 +78,14 @@ func (spec *Spec) UseImage(dir, root string, config ImageConfig) error {
 // overrides the image's, and the node's account of that name overrides the image's.
 func (spec *Spec) chooseImageUser(root, imageUser string) (home string, err error) {
 	spec.Account = processsetup.ResolveAccount(spec.User, spec.NodeName)
-	if spec.Account != nil && spec.Account.Error == "" || spec.User == "" && container.IsRootUser(imageUser) {
+	if spec.Account != nil && spec.Account.Error == "" {
 		return "/", nil
 	}
 	name := cmp.Or(spec.User, imageUser)
-	found, err := user.GetExecUser(name, &user.ExecUser{Home: "/"}, readInImage(root, "/etc/passwd"), readInImage(root, "/etc/group"))
+	found, err := user.GetExecUser(name, nil, readInImage(root, "/etc/passwd"), readInImage(root, "/etc/group"))
+	if err != nil && name == "root" { // an image without /etc/passwd
+		return "/", nil
+	}
 	if err != nil {
 		return "", fmt.Errorf("user %q exists neither on node %s nor in image %s", name, spec.NodeName, spec.Image)
 	}
@@ -92,7 +95,16 @@ func (spec *Spec) chooseImageUser(root, imageUser string) (home string, err erro
 			spec.Account.Groups = append(spec.Account.Groups, uint32(group))
 		}
 	}
-	return cmp.Or(found.Home, "/"), nil
+	return homeInImage(root, found.Uid), nil
+}
+
+// homeInImage uses the first account with the user ID, as Docker does, even if the user has the name of a later account.
+func homeInImage(root string, uid int) string {
+	accounts, _ := user.ParsePasswdFilter(readInImage(root, "/etc/passwd"), func(u user.User) bool { return u.Uid == uid })
+	if len(accounts) == 0 {
+		return "/"
+	}
+	return accounts[0].Home
 }
 
 // readInImage returns the start of a file of an image. The result is empty if the file cannot be read.
