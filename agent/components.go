@@ -192,7 +192,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 // newTaskAPIServer creates the server for the tasks' API sockets.
 func newTaskAPIServer(store *content.Manager, h *dataDir, addrBook *serverAddrBook, m *eventQueue, log *slog.Logger) *taskapi.Server {
 	return taskapi.NewServer(taskapi.Config{Site: store.Site(), Servers: addrBook.candidates, Dial: h.dialServer, Log: log,
-		Connect: h.dialServerProtocol, Rounds: store,
+		Connect: h.dialServerProtocol, Rounds: store, Images: store,
 		OnProgress: func(id string, progress exec.Progress) { m.post(taskProgressEvent{id, progress}) }})
 }
 

@@ -51,7 +51,11 @@ func (a *applier) recordImage(c *pb.RecordImage) *pb.Fault {
 
 func (a *applier) giveImageToJob(job *pb.Job, result *pb.PinnedImage, mustFail bool) *pb.Fault {
 	usesImage := func(r *pb.RoleSpec) bool { return r.Image == result.Name }
-	if job.GetState() != pb.JobState_JOB_STATE_PENDING || state.IsParentJob(job) || !slices.ContainsFunc(job.Spec.Roles, usesImage) {
+	if job == nil || state.IsParentJob(job) || state.IsJobFinished(job.State) {
+		return nil
+	}
+	isForStep := job.Spec.Slurm != nil && len(result.Contents) > 0 && job.Spec.Roles[0].Image == ""
+	if !isForStep && (job.State != pb.JobState_JOB_STATE_PENDING || !slices.ContainsFunc(job.Spec.Roles, usesImage)) {
 		return nil
 	}
 	if mustFail {

@@ -216,6 +216,14 @@ func (s *Server) QueueViews(context.Context) (views []*pb.QueueView, err error) 
 	return views, nil
 }
 
+// RequestStepImage implements api.Backend.
+func (s *Server) RequestStepImage(_ context.Context, taskID, image string) (resp *pb.StepImageResponse, err error) {
+	if !s.queryController(func(c *controller.Controller) { resp = c.RequestStepImage(taskID, image) }) {
+		return nil, s.notLeaderError()
+	}
+	return resp, nil
+}
+
 // ForecastDemand returns the forecast of a job's resource usage for the next horizonMS.
 func (s *Server) ForecastDemand(_ context.Context, jobID string, horizonMS int64) (f *pb.Forecast, err error) {
 	if !s.queryController(func(c *controller.Controller) { f = c.Forecast(jobID, horizonMS) }) {

@@ -31,8 +31,7 @@ type imageTask struct {
 	program   *os.File    // a read-only mount of the shim binary, which root in the image could otherwise overwrite
 }
 
-func imageOverlay(dir, root string) sandbox.Overlay {
-	layers := ImageLayersDir(dir)
+func imageOverlay(layers, root string) sandbox.Overlay {
 	o := sandbox.Overlay{Lower: []string{root}, Target: filepath.Join(layers, "root")}
 	o.Upper = filepath.Join(layers, "upper")
 	o.Work = filepath.Join(layers, "work")
@@ -90,7 +89,9 @@ func (s *shim) openImage(l *launchConfig) (o stopCause, startErr *startError) {
 
 func openImageTask(ctx context.Context, dir string, spec Spec, group *cgroup.Group) (t *imageTask, err error) {
 	t = &imageTask{}
-	root := sandbox.ImageRoot{Overlay: imageOverlay(dir, spec.Imported.Root), Workdir: spec.Imported.Workdir}
+	layers := cmp.Or(spec.Imported.Layers, ImageLayersDir(dir))
+	root := sandbox.ImageRoot{Overlay: imageOverlay(layers, spec.Imported.Root), Workdir: spec.Imported.Workdir}
+	root.IsReadOnly = spec.Imported.IsReadOnly
 	root.ShmBytes = cmp.Or(spec.MemoryBytes, hostMemoryBytes()/2)
 	defer func() {
 		for _, m := range slices.Concat(root.DriverMounts, root.Mounts) {
@@ -118,7 +119,7 @@ func openImageTask(ctx context.Context, dir string, spec Spec, group *cgroup.Gro
 		}
 		root.Mounts = append(root.Mounts, sandbox.Bind{Tree: tree, Target: m.Target})
 	}
-	root.RunHooks = func() error { return gpus.RunHooks(ctx, ImageLayersDir(dir), root.Overlay.Target) }
+	root.RunHooks = func() error { return gpus.RunHooks(ctx, layers, root.Overlay.Target) }
 	root.OnEntered = func() (err error) {
 		t.files, err = accessInSandbox(spec).Root()
 		return err

@@ -36,6 +36,10 @@ type ImportedImage struct {
 	Root    string             `json:"root"` // the node's unpacked copy, which no task changes
 	Workdir string             `json:"workdir"`
 	GPUs    container.CDIEdits `json:"gpus,omitzero"`
+
+	// The shim sets these for the container of a step.
+	Layers     string `json:"-"` // replaces ImageLayersDir
+	IsReadOnly bool   `json:"-"`
 }
 
 // ImageLayersDir returns the directory for the overlay on the image of the task in dir.

@@ -137,7 +137,8 @@ type shim struct {
 	pauseMu     sync.RWMutex
 	volumeBytes []int64 // the size up to which each volume may grow
 
-	steps             stepThread
+	apptainerSteps    stepThread
+	importedSteps     stepThread
 	hasStepContainers atomic.Bool // the shim has a thread and possibly a pull that belong to the task
 	hasBlockedRenewal bool        // the renewal of an output's lease has not returned
 

@@ -20,7 +20,7 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// This file starts Apptainer containers inside a running task, for the steps of a Slurm job. The
+// This file starts containers inside a running task, for the steps of a Slurm job. The
 // task's own sandbox can forbid mounts, so the containers have a second fork thread. That thread has
 // the sandbox of a container job, and uses the task's cgroup.
 
@@ -31,6 +31,9 @@ type StepContainer struct {
 	Mounts        []Mount  `json:"mounts"`
 	Layer         string   `json:"layer"` // optional subdirectory of the task's temporary directory that receives changes
 	Args          []string `json:"args"`  // for the llmos binary, which is the container's program
+
+	Imported   *StepImage `json:"imported"`    // nil if Apptainer runs the image
+	KeepsLayer bool       `json:"keeps_layer"` // a later container can use Layer
 }
 
 // RunStepContainer starts a container in the task in dir, and waits until the container exits or ctx
@@ -71,6 +74,9 @@ func (s *shim) handleStepContainer(conn *net.UnixConn, c StepContainer) {
 
 func (s *shim) runStepContainer(ctx context.Context, c StepContainer) error {
 	spec := s.spec.forStepContainer(s.dir, c)
+	if c.Imported != nil {
+		return s.runImportedStep(ctx, spec, c)
+	}
 	access := taskFileAccess(s.dir, spec)
 	l, startErr := newLaunchConfig(s.dir, spec, access, false)
 	if startErr != nil {
@@ -85,14 +91,20 @@ func (s *shim) runStepContainer(ctx context.Context, c StepContainer) error {
 			return startErr
 		}
 	}
+	return s.runStepProgram(&s.apptainerSteps, l)
+}
+
+// runStepProgram starts the program of a container, and waits for its exit.
+func (s *shim) runStepProgram(thread *stepThread, l launchConfig) error {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer r.Close()
 	ended := make(chan unix.WaitStatus, 1)
-	err = s.steps.start(s, l, w, ended)
+	err = thread.start(s, l, w, ended)
 	w.Close()
+	l.image.close() // the container's processes keep the mounts
 	if err != nil {
 		return err
 	}
@@ -103,7 +115,7 @@ func (s *shim) runStepContainer(ctx context.Context, c StepContainer) error {
 	_ = r.SetReadDeadline(time.Now().Add(drainTimeout))
 	copier.Wait()
 	if status != 0 {
-		return fmt.Errorf("the container failed on node %s: %s", spec.NodeName, stderr.LastLine())
+		return fmt.Errorf("the container failed on node %s: %s", s.spec.NodeName, stderr.LastLine())
 	}
 	return nil
 }
@@ -138,7 +150,7 @@ type stepThread struct {
 	thread *forkThread
 }
 
-// start forks Apptainer, and creates the thread if necessary.
+// start forks the program of l, and creates the thread if necessary.
 func (t *stepThread) start(s *shim, l launchConfig, stderr *os.File, ended chan<- unix.WaitStatus) error {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {

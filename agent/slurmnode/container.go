@@ -100,7 +100,7 @@ func (t *containerTable) start(ctx context.Context, c *container, spec *slurm.Co
 	// Each start has its own socket, because the container of a canceled start can connect late.
 	c.starts++
 	socket := filepath.Join(t.tempDir, fmt.Sprintf("%d.%d", c.id, c.starts))
-	req := slurm.ContainerRequest{Image: cmp.Or(c.image, spec.Image), Mounts: spec.Mounts, Socket: socket}
+	req := slurm.ContainerRequest{Image: cmp.Or(c.image, spec.Image), Mounts: spec.Mounts, Socket: socket, IsNamed: c.isNamed}
 	if req.Image == "" {
 		return fmt.Errorf("--container-name: this job has no container %q on the node; add --container-image", spec.Name)
 	}
@@ -206,7 +206,7 @@ func (c *container) release() {
 		procfs.WaitForExit(pid)
 	}(c.info.RuntimePID)
 	c.control.Close()
-	select { // the layer is in use until Apptainer has unmounted it
+	select { // the layer is in use until it is unmounted
 	case <-exited:
 	case <-time.After(containerExitTimeout):
 	}

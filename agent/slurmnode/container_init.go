@@ -35,7 +35,7 @@ type containerTaskRequest struct {
 var runtimeVariables = []string{"PWD", "PS1", "PROMPT_COMMAND", "SHLVL", "USER_PATH", "TMPDIR"}
 
 // runContainer starts tasks until the node closes the control connection.
-func runContainer(socket string) (int, error) {
+func runContainer(socket string, hasNoRuntime bool) (int, error) {
 	// The agent signals this process too, but the node forwards every signal to the right tasks.
 	signal.Notify(make(chan os.Signal, 1), append(forwardedSignals, syscall.SIGTERM, syscall.SIGXCPU)...)
 	var control *net.UnixConn
@@ -47,7 +47,11 @@ func runContainer(socket string) (int, error) {
 		return exitSetupFailed, err
 	}
 	env := slurm.ParseEnv(os.Environ()).Without(func(name string) bool { return slices.Contains(runtimeVariables, name) })
-	if err := gob.NewEncoder(control).Encode(containerInfo{Env: env, RuntimePID: os.Getppid()}); err != nil {
+	info := containerInfo{Env: env, RuntimePID: os.Getppid()}
+	if hasNoRuntime {
+		info.RuntimePID = os.Getpid()
+	}
+	if err := gob.NewEncoder(control).Encode(info); err != nil {
 		return exitSetupFailed, err
 	}
 	var tasks sync.WaitGroup

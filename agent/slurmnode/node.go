@@ -50,8 +50,8 @@ type node struct {
 func Main(args []string, cluster func() pb.ClusterServiceClient) int {
 	code, err := exitSetupFailed, errors.New("this is an internal command; llmos runs it in the tasks of Slurm jobs")
 	switch {
-	case len(args) == 2 && args[0] == slurm.ContainerArgument:
-		code, err = runContainer(args[1])
+	case len(args) >= 2 && args[0] == slurm.ContainerArgument:
+		code, err = runContainer(args[1], slices.Contains(args[2:], slurm.NoRuntimeArgument))
 	case len(args) > 2 && args[0] == limitsArgument:
 		return execWithLimits(args[1], args[2:])
 	case os.Getenv(envPort) == "":

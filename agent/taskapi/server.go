@@ -50,6 +50,7 @@ type Config struct {
 	Connect func(ctx context.Context, addr, alpn string) (net.Conn, error)
 	Log     *slog.Logger
 	Rounds  RoundStore // if nil, tasks cannot train across sites
+	Images  ImageStore // for the steps of Slurm jobs
 }
 
 // http1Only avoids the cost of setting up HTTP/2 for every task's socket.

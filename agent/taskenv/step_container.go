@@ -11,6 +11,7 @@ import (
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/slurm"
+	"llmos/proto/taskconventions"
 )
 
 // stepRuntime returns the path of the Apptainer binary for the containers of the task's steps, or "".
@@ -19,6 +20,13 @@ func (s Site) stepRuntime(a *pb.Assignment) string {
 		return ""
 	}
 	return s.Node().GetEngine().GetFileRunner()
+}
+
+// ImportsStepImage reports whether the task's steps run an image in the agent's sandbox. A task with a restricted network
+// must not send requests to a registry through an import.
+func (s Site) ImportsStepImage(a *pb.Assignment, image string) bool {
+	hasSandbox := s.Node != nil && s.Node().GetEngine().GetSandboxArchitecture() != ""
+	return hasSandbox && !taskconventions.IsImageFile(image) && a.GetNetwork() == pb.NetworkReach_NETWORK_REACH_ALL
 }
 
 // configureStepContainers lets a later container mount its image with FUSE.
@@ -36,7 +44,7 @@ func (s Site) StepContainer(a *pb.Assignment, req slurm.ContainerRequest) (c exe
 		return c, slurm.ErrContainerInImage
 	}
 	c = exec.StepContainer{ApptainerPath: s.stepRuntime(a), Image: req.Image, Args: []string{slurm.NodeCommand, slurm.ContainerArgument, req.Socket}}
-	if c.ApptainerPath == "" {
+	if c.ApptainerPath == "" && !s.ImportsStepImage(a, req.Image) {
 		return c, fmt.Errorf("--container-image: node %s has no Apptainer; ask an administrator to install it, or use #LLMOS image", s.NodeName)
 	}
 	if req.Image == "" {
@@ -44,6 +52,7 @@ func (s Site) StepContainer(a *pb.Assignment, req slurm.ContainerRequest) (c exe
 	}
 	if req.Layer > 0 {
 		c.Layer = slurm.LayerDirName(req.Layer)
+		c.KeepsLayer = req.IsNamed
 	}
 	job := proto.CloneOf(a)
 	job.Role.Image = req.Image

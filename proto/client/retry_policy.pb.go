@@ -112,4 +112,5 @@ var retryPolicies = map[string]retryPolicy{
 	"/llmos.v1.TaskService/GetForTask":                 {idempotent: true},
 	"/llmos.v1.TaskService/ChangeRounds":               {write: true, idempotent: true},
 	"/llmos.v1.TaskService/GetRounds":                  {idempotent: true},
+	"/llmos.v1.TaskService/GetStepImage":               {idempotent: true},
 }

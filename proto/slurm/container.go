@@ -40,6 +40,7 @@ type Mount struct {
 const (
 	ContainerPath     = "/v1/slurm/container"
 	ContainerArgument = "container"
+	NoRuntimeArgument = "no-runtime" // follows if the program has no parent process that ends with the container
 )
 
 // ContainerRequest is the body of a request to ContainerPath.
@@ -48,6 +49,8 @@ type ContainerRequest struct {
 	Mounts []Mount `json:"mounts"`
 	Layer  uint    `json:"layer"`  // number of the writable layer; 0 for a read-only container
 	Socket string  `json:"socket"` // in the task's temporary directory
+
+	IsNamed bool `json:"is_named"` // a later step can use the layer
 }
 
 // LayerDirName returns the subdirectory of the task's temporary directory that holds a writable layer.

@@ -113,7 +113,7 @@ var Options = []Option{
 	{Name: "container", Argument: Required, Commands: Submitting, Support: Rejected, Note: "To run the whole job in a container, use #LLMOS image."},
 	{Name: "container-entrypoint", Commands: Srun, Support: Rejected, Aliases: "container-entrypoint-log", Note: "Put the entrypoint before the command."},
 	{Name: "container-env", Argument: Required, Commands: Srun, Accumulates: true, Env: "CONTAINER_ENV"},
-	{Name: "container-image", Argument: Required, Commands: Srun, Env: "CONTAINER_IMAGE", Note: "A .sqsh or .sif file, or REGISTRY#NAME. The nodes need Apptainer."},
+	{Name: "container-image", Argument: Required, Commands: Srun, Env: "CONTAINER_IMAGE", Note: "A .sqsh or .sif file, or REGISTRY#NAME. A file needs Apptainer."},
 	{Name: "container-image", Argument: Required, Commands: Sbatch | Salloc, Support: Rejected, Aliases: "container-mounts container-workdir container-name container-env container-writable container-readonly container-save container-mount-home no-container-mount-home container-remap-root no-container-remap-root container-entrypoint no-container-entrypoint", Note: "Pass the option to srun. To run the whole script in a container, use #LLMOS image and #LLMOS mounts."},
 	{Name: "container-mount-home", Commands: Srun, Env: "CONTAINER_MOUNT_HOME"},
 	{Name: "container-mounts", Argument: Required, Commands: Srun, Accumulates: true, Env: "CONTAINER_MOUNTS", Note: "The node must allow each source with --allow-mount."},

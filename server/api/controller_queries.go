@@ -44,6 +44,8 @@ type controllerQueries interface {
 	// QueueViews returns every queue with its allocated resources. Parents precede children, and
 	// siblings are sorted by name. Totals include the queue's descendants.
 	QueueViews(ctx context.Context) ([]*pb.QueueView, error)
+	// RequestStepImage starts or continues the import of an image for a step of a running task.
+	RequestStepImage(ctx context.Context, taskID, image string) (*pb.StepImageResponse, error)
 	// ForecastDemand returns the fitted demand of a job and the prediction band for the next
 	// horizonMS, which must be positive. For a job without samples, the forecast has no series.
 	ForecastDemand(ctx context.Context, jobID string, horizonMS int64) (*pb.Forecast, error)

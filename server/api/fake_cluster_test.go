@@ -314,6 +314,10 @@ func (b *fakeBackend) ActiveTransfers(context.Context) ([]*pb.TransferView, erro
 	return []*pb.TransferView{{NodeId: b.id}}, nil
 }
 
+func (b *fakeBackend) RequestStepImage(context.Context, string, string) (*pb.StepImageResponse, error) {
+	return &pb.StepImageResponse{}, nil
+}
+
 func (b *fakeBackend) ForecastDemand(_ context.Context, jobID string, horizonMS int64) (*pb.Forecast, error) {
 	return &pb.Forecast{JobId: fmt.Sprint(jobID, " for ", horizonMS)}, nil
 }

@@ -143,4 +143,5 @@ var methodPolicies = map[string]methodPolicy{
 	"/llmos.v1.TaskService/GetForTask":                 {roles: agentRoles, needsLeader: alwaysNeedsLeader},
 	"/llmos.v1.TaskService/ChangeRounds":               {roles: agentRoles, needsLeader: alwaysNeedsLeader, write: true},
 	"/llmos.v1.TaskService/GetRounds":                  {roles: agentRoles, needsLeader: alwaysNeedsLeader},
+	"/llmos.v1.TaskService/GetStepImage":               {roles: agentRoles, needsLeader: alwaysNeedsLeader},
 }

@@ -57,6 +57,7 @@ var allowedRolesByRPC = map[string][]pb.MemberRole{
 	"GetForTask":     {roleAgent},
 	"ChangeRounds":   {roleAgent},
 	"GetRounds":      {roleAgent},
+	"GetStepImage":   {roleAgent},
 	"GetSecrets":     {roleAgent},
 }
 

@@ -74,6 +74,15 @@ func findCallingTask(st *state.State, node string, of *pb.Attempted) (callingTas
 	return a, nil
 }
 
+// GetStepImage implements pb.TaskServiceServer.
+func (s *taskService) GetStepImage(ctx context.Context, req *pb.StepImageRequest) (*pb.StepImageResponse, error) {
+	caller, err := findCallingTask(s.b.LocalState(), auth.FromContext(ctx).MemberID(), req.GetTask())
+	if err != nil {
+		return nil, err
+	}
+	return s.b.RequestStepImage(ctx, caller.task.Id, req.Image)
+}
+
 // SubmitForTask submits a job to the queue of the calling task's job.
 func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRequest) (*pb.SubmitForTaskResponse, error) {
 	ctx, a, err := s.authenticateTask(ctx, req.GetTask())

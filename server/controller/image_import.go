@@ -68,6 +68,8 @@ type imageImport struct {
 	progress *pb.ImportImageProgress
 	results  []*pb.RecordImage // not committed yet
 
+	steps stepRequests
+
 	failures    int
 	lastProblem string
 	retryAt     time.Duration
@@ -98,18 +100,30 @@ func (c *Controller) missingImages(j *pb.Job) (keys []importKey) {
 		if pinned.GetImportProblem() != "" || c.areReachable(pinned.GetContents()) {
 			continue
 		}
-		key := importKey{queue: state.JobQueue(j.Spec), name: name, reference: name}
-		if pinned != nil {
-			key.reference = pinned.Image.GetReference()
-		}
-		architectures := schedulerinput.SandboxArchitectures(c.importNodes(key.queue), j.Spec)
-		key.architectures = strings.Join(architectures, ",")
-		key.confined = c.guard.IsConfined(c.st, j)
+		architectures := schedulerinput.SandboxArchitectures(c.importNodes(state.JobQueue(j.Spec)), j.Spec)
+		key := c.newImportKey(j, name, pinned, architectures)
 		if len(architectures) > 0 && !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
 	}
 	return keys
+}
+
+func (c *Controller) newImportKey(j *pb.Job, name string, pinned *pb.PinnedImage, architectures []string) importKey {
+	key := importKey{queue: state.JobQueue(j.Spec), name: name, reference: cmp.Or(pinned.GetImage().GetReference(), name)}
+	key.architectures = strings.Join(architectures, ",")
+	key.confined = c.guard.IsConfined(c.st, j)
+	return key
+}
+
+func (l *imageImportLoop) findOrAdd(key importKey) *imageImport {
+	m := l.byKey[key]
+	if m == nil {
+		m = &imageImport{importKey: key}
+		l.byKey[key] = m
+		l.imports = append(l.imports, m)
+	}
+	return m
 }
 
 func (c *Controller) areReachable(contents []*pb.ArtifactRef) bool {
@@ -143,12 +157,7 @@ func (c *Controller) waitForImages(j *pb.Job, jobs func(yield func(*pb.Job) bool
 	l := &c.images
 	keys := c.missingImages(j)
 	for _, key := range keys {
-		m := l.byKey[key]
-		if m == nil {
-			m = &imageImport{importKey: key}
-			l.byKey[key] = m
-			l.imports = append(l.imports, m)
-		}
+		m := l.findOrAdd(key)
 		for job := range jobs {
 			if len(m.waiting) == maxJobsPerImport {
 				break
@@ -168,14 +177,15 @@ func (l *imageImportLoop) run(c *Controller) {
 		if m.callID != 0 {
 			running[m.queue]++
 		}
-		isUnused := len(m.waiting) == 0 && !m.isActive()
+		isUnused := len(m.waiting) == 0 && !m.isActive() && m.steps.askedUntil <= c.now
 		if isUnused {
 			delete(l.byKey, m.importKey)
 		}
 		return isUnused
 	})
 	for _, m := range l.imports {
-		if !m.isActive() && m.retryAt <= c.now && running[m.queue] < maxImportsPerQueue {
+		isWanted := len(m.waiting)+len(m.steps.waiting) > 0
+		if isWanted && !m.isActive() && m.retryAt <= c.now && running[m.queue] < maxImportsPerQueue {
 			running[m.queue]++
 			l.start(c, m)
 		}
@@ -230,6 +240,8 @@ func (l *imageImportLoop) start(c *Controller, m *imageImport) {
 	m.callID = l.lastCallID
 	m.nodeID = nodes[m.failures%len(nodes)].Id
 	m.served = m.waiting
+	m.steps.served = m.steps.waiting
+	m.steps.waiting = nil
 	m.progress = nil
 	c.effects = append(c.effects, ImportImage{ID: m.callID, NodeID: m.nodeID, Request: req})
 }
@@ -253,7 +265,7 @@ func (l *imageImportLoop) handleProgress(c *Controller, ev ImageImportProgressed
 	case len(p.Images) > 0:
 		m.callID = 0
 		result := m.newResult()
-		result.JobIds = m.served
+		result.JobIds = slices.Concat(m.served, m.steps.served)
 		result.Images = p.Images
 		m.results = append(m.results, result)
 	default:
@@ -280,6 +292,11 @@ func (m *imageImport) retryLater(c *Controller, problem string) bool {
 // giveUpImport leaves an image to the container runtimes, which can have local images, mirrors and certificates. If isFinal
 // is true, it also fails the jobs that no runtime can run.
 func (c *Controller) giveUpImport(m *imageImport, problem string, isFinal bool) {
+	if isFinal {
+		m.lastProblem = problem
+		m.steps.failedUntil = c.now + stepRequestLifetime
+		m.steps.waiting = nil
+	}
 	passed, failed := m.newResult(), m.newResult()
 	failed.FailsJobs = true
 	nodes := schedulerinput.RuntimeNodes(c.st)

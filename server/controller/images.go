@@ -58,6 +58,9 @@ func (c *Controller) assignImage(a *pb.Assignment, j *pb.Job) {
 		a.HasRegistryLogins = access.FindRegistryLogins(c.st, j, a.Task.Role) != nil
 		return
 	}
-	a.ImageContent = &pb.AssignedInput{Path: taskconventions.ImageContentName, Name: pinned.Name}
-	a.ImageContent.Content = c.planner.VersionHolding(ref, a.Task.NodeId)
+	a.ImageContent = c.imageInput(pinned.Name, ref, a.Task.NodeId)
+}
+
+func (c *Controller) imageInput(name string, ref *pb.ArtifactRef, nodeID string) *pb.AssignedInput {
+	return &pb.AssignedInput{Path: taskconventions.ImageContentName, Name: name, Content: c.planner.VersionHolding(ref, nodeID)}
 }

@@ -23,6 +23,8 @@ type ImageRoot struct {
 	Devices  []Device
 	ShmBytes int64 // size of /dev/shm
 	Workdir  string
+	// IsReadOnly applies to the image's files, and not to the mounts.
+	IsReadOnly bool
 	// DriverMounts precede RunHooks. The other mounts follow it, so that a hook cannot change a user's files.
 	DriverMounts, Mounts []Bind
 	// RunHooks is called in the new namespace, while the host's files are still the root. It may be nil.
@@ -122,6 +124,11 @@ func (r ImageRoot) build() error {
 	}
 	if err := attachAll(r.Mounts); err != nil {
 		return err
+	}
+	if r.IsReadOnly {
+		if err := unix.MountSetattr(unix.AT_FDCWD, "/", 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); err != nil {
+			return fmt.Errorf("make the image read-only: %w", err)
+		}
 	}
 	if err := mountContainerProc(); err != nil {
 		return fmt.Errorf("mount /proc: %w", err)

@@ -273,7 +273,7 @@ func (x *ImportImageProgress) GetIsTransient() bool {
 	return false
 }
 
-// RecordImage stores the result of an import, and gives it to the pending jobs that have waited for it.
+// RecordImage stores the result of an import, and gives it to the jobs that have waited for it.
 type RecordImage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	JobIds        []string               `protobuf:"bytes,1,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`

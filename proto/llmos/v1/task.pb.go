@@ -24,6 +24,119 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type StepImageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Task          *Attempted             `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	Image         string                 `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepImageRequest) Reset() {
+	*x = StepImageRequest{}
+	mi := &file_llmos_v1_task_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepImageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepImageRequest) ProtoMessage() {}
+
+func (x *StepImageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepImageRequest.ProtoReflect.Descriptor instead.
+func (*StepImageRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *StepImageRequest) GetTask() *Attempted {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *StepImageRequest) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+// StepImageResponse is empty while the import is running.
+type StepImageResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Content       *AssignedInput         `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                 // Why the last attempt to import the image has failed.
+	IsFinal       bool                   `protobuf:"varint,3,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"` // With problem: no other attempt follows.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepImageResponse) Reset() {
+	*x = StepImageResponse{}
+	mi := &file_llmos_v1_task_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepImageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepImageResponse) ProtoMessage() {}
+
+func (x *StepImageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_task_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepImageResponse.ProtoReflect.Descriptor instead.
+func (*StepImageResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *StepImageResponse) GetContent() *AssignedInput {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *StepImageResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *StepImageResponse) GetIsFinal() bool {
+	if x != nil {
+		return x.IsFinal
+	}
+	return false
+}
+
 // Attempted identifies the task on whose behalf an agent makes a request.
 type Attempted struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -35,7 +148,7 @@ type Attempted struct {
 
 func (x *Attempted) Reset() {
 	*x = Attempted{}
-	mi := &file_llmos_v1_task_proto_msgTypes[0]
+	mi := &file_llmos_v1_task_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -47,7 +160,7 @@ func (x *Attempted) String() string {
 func (*Attempted) ProtoMessage() {}
 
 func (x *Attempted) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[0]
+	mi := &file_llmos_v1_task_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -60,7 +173,7 @@ func (x *Attempted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempted.ProtoReflect.Descriptor instead.
 func (*Attempted) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{0}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Attempted) GetTaskId() string {
@@ -95,7 +208,7 @@ type SubmitForTaskRequest struct {
 
 func (x *SubmitForTaskRequest) Reset() {
 	*x = SubmitForTaskRequest{}
-	mi := &file_llmos_v1_task_proto_msgTypes[1]
+	mi := &file_llmos_v1_task_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -107,7 +220,7 @@ func (x *SubmitForTaskRequest) String() string {
 func (*SubmitForTaskRequest) ProtoMessage() {}
 
 func (x *SubmitForTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[1]
+	mi := &file_llmos_v1_task_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -120,7 +233,7 @@ func (x *SubmitForTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitForTaskRequest.ProtoReflect.Descriptor instead.
 func (*SubmitForTaskRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SubmitForTaskRequest) GetTask() *Attempted {
@@ -170,7 +283,7 @@ type SubmitForTaskResponse struct {
 
 func (x *SubmitForTaskResponse) Reset() {
 	*x = SubmitForTaskResponse{}
-	mi := &file_llmos_v1_task_proto_msgTypes[2]
+	mi := &file_llmos_v1_task_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -182,7 +295,7 @@ func (x *SubmitForTaskResponse) String() string {
 func (*SubmitForTaskResponse) ProtoMessage() {}
 
 func (x *SubmitForTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[2]
+	mi := &file_llmos_v1_task_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -195,7 +308,7 @@ func (x *SubmitForTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitForTaskResponse.ProtoReflect.Descriptor instead.
 func (*SubmitForTaskResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SubmitForTaskResponse) GetJobId() string {
@@ -229,7 +342,7 @@ type GetForTaskRequest struct {
 
 func (x *GetForTaskRequest) Reset() {
 	*x = GetForTaskRequest{}
-	mi := &file_llmos_v1_task_proto_msgTypes[3]
+	mi := &file_llmos_v1_task_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -241,7 +354,7 @@ func (x *GetForTaskRequest) String() string {
 func (*GetForTaskRequest) ProtoMessage() {}
 
 func (x *GetForTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[3]
+	mi := &file_llmos_v1_task_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -254,7 +367,7 @@ func (x *GetForTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForTaskRequest.ProtoReflect.Descriptor instead.
 func (*GetForTaskRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetForTaskRequest) GetTask() *Attempted {
@@ -285,7 +398,7 @@ type GetForTaskResponse struct {
 
 func (x *GetForTaskResponse) Reset() {
 	*x = GetForTaskResponse{}
-	mi := &file_llmos_v1_task_proto_msgTypes[4]
+	mi := &file_llmos_v1_task_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -297,7 +410,7 @@ func (x *GetForTaskResponse) String() string {
 func (*GetForTaskResponse) ProtoMessage() {}
 
 func (x *GetForTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[4]
+	mi := &file_llmos_v1_task_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -310,7 +423,7 @@ func (x *GetForTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetForTaskResponse.ProtoReflect.Descriptor instead.
 func (*GetForTaskResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetForTaskResponse) GetJobId() string {
@@ -358,7 +471,7 @@ type ChangeRoundsRequest struct {
 
 func (x *ChangeRoundsRequest) Reset() {
 	*x = ChangeRoundsRequest{}
-	mi := &file_llmos_v1_task_proto_msgTypes[5]
+	mi := &file_llmos_v1_task_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -370,7 +483,7 @@ func (x *ChangeRoundsRequest) String() string {
 func (*ChangeRoundsRequest) ProtoMessage() {}
 
 func (x *ChangeRoundsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[5]
+	mi := &file_llmos_v1_task_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -383,7 +496,7 @@ func (x *ChangeRoundsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeRoundsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeRoundsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangeRoundsRequest) GetTask() *Attempted {
@@ -412,7 +525,7 @@ type GetRoundsRequest struct {
 
 func (x *GetRoundsRequest) Reset() {
 	*x = GetRoundsRequest{}
-	mi := &file_llmos_v1_task_proto_msgTypes[6]
+	mi := &file_llmos_v1_task_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +537,7 @@ func (x *GetRoundsRequest) String() string {
 func (*GetRoundsRequest) ProtoMessage() {}
 
 func (x *GetRoundsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[6]
+	mi := &file_llmos_v1_task_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -437,7 +550,7 @@ func (x *GetRoundsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRoundsRequest.ProtoReflect.Descriptor instead.
 func (*GetRoundsRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetRoundsRequest) GetTask() *Attempted {
@@ -472,7 +585,7 @@ type RoundsResponse struct {
 
 func (x *RoundsResponse) Reset() {
 	*x = RoundsResponse{}
-	mi := &file_llmos_v1_task_proto_msgTypes[7]
+	mi := &file_llmos_v1_task_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +597,7 @@ func (x *RoundsResponse) String() string {
 func (*RoundsResponse) ProtoMessage() {}
 
 func (x *RoundsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[7]
+	mi := &file_llmos_v1_task_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +610,7 @@ func (x *RoundsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoundsResponse.ProtoReflect.Descriptor instead.
 func (*RoundsResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RoundsResponse) GetRun() *SiteRun {
@@ -534,7 +647,7 @@ type TaskPeer struct {
 
 func (x *TaskPeer) Reset() {
 	*x = TaskPeer{}
-	mi := &file_llmos_v1_task_proto_msgTypes[8]
+	mi := &file_llmos_v1_task_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -546,7 +659,7 @@ func (x *TaskPeer) String() string {
 func (*TaskPeer) ProtoMessage() {}
 
 func (x *TaskPeer) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[8]
+	mi := &file_llmos_v1_task_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -559,7 +672,7 @@ func (x *TaskPeer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskPeer.ProtoReflect.Descriptor instead.
 func (*TaskPeer) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TaskPeer) GetRank() int32 {
@@ -611,7 +724,7 @@ type TaskView struct {
 
 func (x *TaskView) Reset() {
 	*x = TaskView{}
-	mi := &file_llmos_v1_task_proto_msgTypes[9]
+	mi := &file_llmos_v1_task_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +736,7 @@ func (x *TaskView) String() string {
 func (*TaskView) ProtoMessage() {}
 
 func (x *TaskView) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[9]
+	mi := &file_llmos_v1_task_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +749,7 @@ func (x *TaskView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskView.ProtoReflect.Descriptor instead.
 func (*TaskView) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TaskView) GetTaskId() string {
@@ -734,7 +847,7 @@ type TaskInput struct {
 
 func (x *TaskInput) Reset() {
 	*x = TaskInput{}
-	mi := &file_llmos_v1_task_proto_msgTypes[10]
+	mi := &file_llmos_v1_task_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +859,7 @@ func (x *TaskInput) String() string {
 func (*TaskInput) ProtoMessage() {}
 
 func (x *TaskInput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[10]
+	mi := &file_llmos_v1_task_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +872,7 @@ func (x *TaskInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskInput.ProtoReflect.Descriptor instead.
 func (*TaskInput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TaskInput) GetArtifact() string {
@@ -790,7 +903,7 @@ type TaskWorkdir struct {
 
 func (x *TaskWorkdir) Reset() {
 	*x = TaskWorkdir{}
-	mi := &file_llmos_v1_task_proto_msgTypes[11]
+	mi := &file_llmos_v1_task_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -802,7 +915,7 @@ func (x *TaskWorkdir) String() string {
 func (*TaskWorkdir) ProtoMessage() {}
 
 func (x *TaskWorkdir) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[11]
+	mi := &file_llmos_v1_task_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -815,7 +928,7 @@ func (x *TaskWorkdir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskWorkdir.ProtoReflect.Descriptor instead.
 func (*TaskWorkdir) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TaskWorkdir) GetPaths() []string {
@@ -860,7 +973,7 @@ type InstalledFile struct {
 
 func (x *InstalledFile) Reset() {
 	*x = InstalledFile{}
-	mi := &file_llmos_v1_task_proto_msgTypes[12]
+	mi := &file_llmos_v1_task_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +985,7 @@ func (x *InstalledFile) String() string {
 func (*InstalledFile) ProtoMessage() {}
 
 func (x *InstalledFile) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_task_proto_msgTypes[12]
+	mi := &file_llmos_v1_task_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +998,7 @@ func (x *InstalledFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstalledFile.ProtoReflect.Descriptor instead.
 func (*InstalledFile) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_task_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_task_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *InstalledFile) GetPath() string {
@@ -927,7 +1040,14 @@ var File_llmos_v1_task_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_task_proto_rawDesc = "" +
 	"\n" +
-	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/types.proto\"C\n" +
+	"\x13llmos/v1/task.proto\x12\bllmos.v1\x1a\x17llmos/v1/artifact.proto\x1a\x15llmos/v1/limits.proto\x1a\x1dllmos/v1/method_options.proto\x1a\x16llmos/v1/session.proto\x1a\x14llmos/v1/sites.proto\x1a\x14llmos/v1/types.proto\"X\n" +
+	"\x10StepImageRequest\x12'\n" +
+	"\x04task\x18\x01 \x01(\v2\x13.llmos.v1.AttemptedR\x04task\x12\x1b\n" +
+	"\x05image\x18\x02 \x01(\tB\x05\x80\x99\x19\x80\bR\x05image\"{\n" +
+	"\x11StepImageResponse\x121\n" +
+	"\acontent\x18\x01 \x01(\v2\x17.llmos.v1.AssignedInputR\acontent\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x19\n" +
+	"\bis_final\x18\x03 \x01(\bR\aisFinal\"C\n" +
 	"\tAttempted\x12\x1f\n" +
 	"\atask_id\x18\x88\x04 \x01(\tB\x05\x80\x99\x19\x80 R\x06taskId\x12\x15\n" +
 	"\x05epoch\x18\x89\x04 \x01(\x04R\x05epoch\"\xe1\x01\n" +
@@ -997,13 +1117,14 @@ const file_llmos_v1_task_proto_rawDesc = "" +
 	"\vmodified_ns\x18\x88\x17 \x01(\x03R\n" +
 	"modifiedNs\x12\x13\n" +
 	"\x04mode\x18\x89\x17 \x01(\rR\x04mode\x12\x15\n" +
-	"\x05inode\x18\x8a\x17 \x01(\x04R\x05inode2\xf4\x02\n" +
+	"\x05inode\x18\x8a\x17 \x01(\x04R\x05inode2\xcd\x03\n" +
 	"\vTaskService\x12`\n" +
 	"\rSubmitForTask\x12\x1e.llmos.v1.SubmitForTaskRequest\x1a\x1f.llmos.v1.SubmitForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x02\x12W\n" +
 	"\n" +
 	"GetForTask\x12\x1b.llmos.v1.GetForTaskRequest\x1a\x1c.llmos.v1.GetForTaskResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01\x12W\n" +
 	"\fChangeRounds\x12\x1d.llmos.v1.ChangeRoundsRequest\x1a\x18.llmos.v1.RoundsResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x02\x12Q\n" +
-	"\tGetRounds\x12\x1a.llmos.v1.GetRoundsRequest\x1a\x18.llmos.v1.RoundsResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
+	"\tGetRounds\x12\x1a.llmos.v1.GetRoundsRequest\x1a\x18.llmos.v1.RoundsResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01\x12W\n" +
+	"\fGetStepImage\x12\x1a.llmos.v1.StepImageRequest\x1a\x1b.llmos.v1.StepImageResponse\"\x0e\xe2\x92\x19\x02\b\x02\xea\x92\x19\x04\b\x02\x10\x01B\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
 var (
 	file_llmos_v1_task_proto_rawDescOnce sync.Once
@@ -1017,54 +1138,61 @@ func file_llmos_v1_task_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_task_proto_rawDescData
 }
 
-var file_llmos_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_llmos_v1_task_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_llmos_v1_task_proto_goTypes = []any{
-	(*Attempted)(nil),             // 0: llmos.v1.Attempted
-	(*SubmitForTaskRequest)(nil),  // 1: llmos.v1.SubmitForTaskRequest
-	(*SubmitForTaskResponse)(nil), // 2: llmos.v1.SubmitForTaskResponse
-	(*GetForTaskRequest)(nil),     // 3: llmos.v1.GetForTaskRequest
-	(*GetForTaskResponse)(nil),    // 4: llmos.v1.GetForTaskResponse
-	(*ChangeRoundsRequest)(nil),   // 5: llmos.v1.ChangeRoundsRequest
-	(*GetRoundsRequest)(nil),      // 6: llmos.v1.GetRoundsRequest
-	(*RoundsResponse)(nil),        // 7: llmos.v1.RoundsResponse
-	(*TaskPeer)(nil),              // 8: llmos.v1.TaskPeer
-	(*TaskView)(nil),              // 9: llmos.v1.TaskView
-	(*TaskInput)(nil),             // 10: llmos.v1.TaskInput
-	(*TaskWorkdir)(nil),           // 11: llmos.v1.TaskWorkdir
-	(*InstalledFile)(nil),         // 12: llmos.v1.InstalledFile
-	(*JobSpec)(nil),               // 13: llmos.v1.JobSpec
-	(JobState)(0),                 // 14: llmos.v1.JobState
-	(*SiteChange)(nil),            // 15: llmos.v1.SiteChange
-	(*SiteRun)(nil),               // 16: llmos.v1.SiteRun
-	(*ArtifactVersion)(nil),       // 17: llmos.v1.ArtifactVersion
+	(*StepImageRequest)(nil),      // 0: llmos.v1.StepImageRequest
+	(*StepImageResponse)(nil),     // 1: llmos.v1.StepImageResponse
+	(*Attempted)(nil),             // 2: llmos.v1.Attempted
+	(*SubmitForTaskRequest)(nil),  // 3: llmos.v1.SubmitForTaskRequest
+	(*SubmitForTaskResponse)(nil), // 4: llmos.v1.SubmitForTaskResponse
+	(*GetForTaskRequest)(nil),     // 5: llmos.v1.GetForTaskRequest
+	(*GetForTaskResponse)(nil),    // 6: llmos.v1.GetForTaskResponse
+	(*ChangeRoundsRequest)(nil),   // 7: llmos.v1.ChangeRoundsRequest
+	(*GetRoundsRequest)(nil),      // 8: llmos.v1.GetRoundsRequest
+	(*RoundsResponse)(nil),        // 9: llmos.v1.RoundsResponse
+	(*TaskPeer)(nil),              // 10: llmos.v1.TaskPeer
+	(*TaskView)(nil),              // 11: llmos.v1.TaskView
+	(*TaskInput)(nil),             // 12: llmos.v1.TaskInput
+	(*TaskWorkdir)(nil),           // 13: llmos.v1.TaskWorkdir
+	(*InstalledFile)(nil),         // 14: llmos.v1.InstalledFile
+	(*AssignedInput)(nil),         // 15: llmos.v1.AssignedInput
+	(*JobSpec)(nil),               // 16: llmos.v1.JobSpec
+	(JobState)(0),                 // 17: llmos.v1.JobState
+	(*SiteChange)(nil),            // 18: llmos.v1.SiteChange
+	(*SiteRun)(nil),               // 19: llmos.v1.SiteRun
+	(*ArtifactVersion)(nil),       // 20: llmos.v1.ArtifactVersion
 }
 var file_llmos_v1_task_proto_depIdxs = []int32{
-	0,  // 0: llmos.v1.SubmitForTaskRequest.task:type_name -> llmos.v1.Attempted
-	13, // 1: llmos.v1.SubmitForTaskRequest.spec:type_name -> llmos.v1.JobSpec
-	0,  // 2: llmos.v1.GetForTaskRequest.task:type_name -> llmos.v1.Attempted
-	14, // 3: llmos.v1.GetForTaskResponse.state:type_name -> llmos.v1.JobState
-	8,  // 4: llmos.v1.GetForTaskResponse.peers:type_name -> llmos.v1.TaskPeer
-	0,  // 5: llmos.v1.ChangeRoundsRequest.task:type_name -> llmos.v1.Attempted
-	15, // 6: llmos.v1.ChangeRoundsRequest.change:type_name -> llmos.v1.SiteChange
-	0,  // 7: llmos.v1.GetRoundsRequest.task:type_name -> llmos.v1.Attempted
-	16, // 8: llmos.v1.RoundsResponse.run:type_name -> llmos.v1.SiteRun
-	17, // 9: llmos.v1.RoundsResponse.part:type_name -> llmos.v1.ArtifactVersion
-	8,  // 10: llmos.v1.TaskView.peers:type_name -> llmos.v1.TaskPeer
-	10, // 11: llmos.v1.TaskView.inputs:type_name -> llmos.v1.TaskInput
-	12, // 12: llmos.v1.TaskWorkdir.files:type_name -> llmos.v1.InstalledFile
-	1,  // 13: llmos.v1.TaskService.SubmitForTask:input_type -> llmos.v1.SubmitForTaskRequest
-	3,  // 14: llmos.v1.TaskService.GetForTask:input_type -> llmos.v1.GetForTaskRequest
-	5,  // 15: llmos.v1.TaskService.ChangeRounds:input_type -> llmos.v1.ChangeRoundsRequest
-	6,  // 16: llmos.v1.TaskService.GetRounds:input_type -> llmos.v1.GetRoundsRequest
-	2,  // 17: llmos.v1.TaskService.SubmitForTask:output_type -> llmos.v1.SubmitForTaskResponse
-	4,  // 18: llmos.v1.TaskService.GetForTask:output_type -> llmos.v1.GetForTaskResponse
-	7,  // 19: llmos.v1.TaskService.ChangeRounds:output_type -> llmos.v1.RoundsResponse
-	7,  // 20: llmos.v1.TaskService.GetRounds:output_type -> llmos.v1.RoundsResponse
-	17, // [17:21] is the sub-list for method output_type
-	13, // [13:17] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	2,  // 0: llmos.v1.StepImageRequest.task:type_name -> llmos.v1.Attempted
+	15, // 1: llmos.v1.StepImageResponse.content:type_name -> llmos.v1.AssignedInput
+	2,  // 2: llmos.v1.SubmitForTaskRequest.task:type_name -> llmos.v1.Attempted
+	16, // 3: llmos.v1.SubmitForTaskRequest.spec:type_name -> llmos.v1.JobSpec
+	2,  // 4: llmos.v1.GetForTaskRequest.task:type_name -> llmos.v1.Attempted
+	17, // 5: llmos.v1.GetForTaskResponse.state:type_name -> llmos.v1.JobState
+	10, // 6: llmos.v1.GetForTaskResponse.peers:type_name -> llmos.v1.TaskPeer
+	2,  // 7: llmos.v1.ChangeRoundsRequest.task:type_name -> llmos.v1.Attempted
+	18, // 8: llmos.v1.ChangeRoundsRequest.change:type_name -> llmos.v1.SiteChange
+	2,  // 9: llmos.v1.GetRoundsRequest.task:type_name -> llmos.v1.Attempted
+	19, // 10: llmos.v1.RoundsResponse.run:type_name -> llmos.v1.SiteRun
+	20, // 11: llmos.v1.RoundsResponse.part:type_name -> llmos.v1.ArtifactVersion
+	10, // 12: llmos.v1.TaskView.peers:type_name -> llmos.v1.TaskPeer
+	12, // 13: llmos.v1.TaskView.inputs:type_name -> llmos.v1.TaskInput
+	14, // 14: llmos.v1.TaskWorkdir.files:type_name -> llmos.v1.InstalledFile
+	3,  // 15: llmos.v1.TaskService.SubmitForTask:input_type -> llmos.v1.SubmitForTaskRequest
+	5,  // 16: llmos.v1.TaskService.GetForTask:input_type -> llmos.v1.GetForTaskRequest
+	7,  // 17: llmos.v1.TaskService.ChangeRounds:input_type -> llmos.v1.ChangeRoundsRequest
+	8,  // 18: llmos.v1.TaskService.GetRounds:input_type -> llmos.v1.GetRoundsRequest
+	0,  // 19: llmos.v1.TaskService.GetStepImage:input_type -> llmos.v1.StepImageRequest
+	4,  // 20: llmos.v1.TaskService.SubmitForTask:output_type -> llmos.v1.SubmitForTaskResponse
+	6,  // 21: llmos.v1.TaskService.GetForTask:output_type -> llmos.v1.GetForTaskResponse
+	9,  // 22: llmos.v1.TaskService.ChangeRounds:output_type -> llmos.v1.RoundsResponse
+	9,  // 23: llmos.v1.TaskService.GetRounds:output_type -> llmos.v1.RoundsResponse
+	1,  // 24: llmos.v1.TaskService.GetStepImage:output_type -> llmos.v1.StepImageResponse
+	20, // [20:25] is the sub-list for method output_type
+	15, // [15:20] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_task_proto_init() }
@@ -1075,6 +1203,7 @@ func file_llmos_v1_task_proto_init() {
 	file_llmos_v1_artifact_proto_init()
 	file_llmos_v1_limits_proto_init()
 	file_llmos_v1_method_options_proto_init()
+	file_llmos_v1_session_proto_init()
 	file_llmos_v1_sites_proto_init()
 	file_llmos_v1_types_proto_init()
 	type x struct{}
@@ -1083,7 +1212,7 @@ func file_llmos_v1_task_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_task_proto_rawDesc), len(file_llmos_v1_task_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ const (
 	TaskService_GetForTask_FullMethodName    = "/llmos.v1.TaskService/GetForTask"
 	TaskService_ChangeRounds_FullMethodName  = "/llmos.v1.TaskService/ChangeRounds"
 	TaskService_GetRounds_FullMethodName     = "/llmos.v1.TaskService/GetRounds"
+	TaskService_GetStepImage_FullMethodName  = "/llmos.v1.TaskService/GetStepImage"
 )
 
 // TaskServiceClient is the client API for TaskService service.
@@ -43,6 +44,9 @@ type TaskServiceClient interface {
 	ChangeRounds(ctx context.Context, in *ChangeRoundsRequest, opts ...grpc.CallOption) (*RoundsResponse, error)
 	// GetRounds returns the run of the calling task's job or array.
 	GetRounds(ctx context.Context, in *GetRoundsRequest, opts ...grpc.CallOption) (*RoundsResponse, error)
+	// GetStepImage returns an image for a step of the calling task's Slurm job. The leader imports the image while the caller repeats
+	// the request.
+	GetStepImage(ctx context.Context, in *StepImageRequest, opts ...grpc.CallOption) (*StepImageResponse, error)
 }
 
 type taskServiceClient struct {
@@ -93,6 +97,16 @@ func (c *taskServiceClient) GetRounds(ctx context.Context, in *GetRoundsRequest,
 	return out, nil
 }
 
+func (c *taskServiceClient) GetStepImage(ctx context.Context, in *StepImageRequest, opts ...grpc.CallOption) (*StepImageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StepImageResponse)
+	err := c.cc.Invoke(ctx, TaskService_GetStepImage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TaskServiceServer is the server API for TaskService service.
 // All implementations must embed UnimplementedTaskServiceServer
 // for forward compatibility.
@@ -108,6 +122,9 @@ type TaskServiceServer interface {
 	ChangeRounds(context.Context, *ChangeRoundsRequest) (*RoundsResponse, error)
 	// GetRounds returns the run of the calling task's job or array.
 	GetRounds(context.Context, *GetRoundsRequest) (*RoundsResponse, error)
+	// GetStepImage returns an image for a step of the calling task's Slurm job. The leader imports the image while the caller repeats
+	// the request.
+	GetStepImage(context.Context, *StepImageRequest) (*StepImageResponse, error)
 	mustEmbedUnimplementedTaskServiceServer()
 }
 
@@ -129,6 +146,9 @@ func (UnimplementedTaskServiceServer) ChangeRounds(context.Context, *ChangeRound
 }
 func (UnimplementedTaskServiceServer) GetRounds(context.Context, *GetRoundsRequest) (*RoundsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRounds not implemented")
+}
+func (UnimplementedTaskServiceServer) GetStepImage(context.Context, *StepImageRequest) (*StepImageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetStepImage not implemented")
 }
 func (UnimplementedTaskServiceServer) mustEmbedUnimplementedTaskServiceServer() {}
 func (UnimplementedTaskServiceServer) testEmbeddedByValue()                     {}
@@ -223,6 +243,24 @@ func _TaskService_GetRounds_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TaskService_GetStepImage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StepImageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TaskServiceServer).GetStepImage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TaskService_GetStepImage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TaskServiceServer).GetStepImage(ctx, req.(*StepImageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // TaskService_ServiceDesc is the grpc.ServiceDesc for TaskService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -245,6 +283,10 @@ var TaskService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetRounds",
 			Handler:    _TaskService_GetRounds_Handler,
+		},
+		{
+			MethodName: "GetStepImage",
+			Handler:    _TaskService_GetStepImage_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

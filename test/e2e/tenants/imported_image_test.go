@@ -1,6 +1,7 @@
 package tenants
 
 import (
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -25,7 +26,7 @@ func startImageCluster(t *testing.T) (*tenantCluster, *imagetest.Registry) {
 	registry := imagetest.StartRegistry(t, "")
 	t.Setenv(importsource.MirrorsEnv, registry.URL)
 	t.Setenv("LLMOS_ENGINE", filepath.Join(t.TempDir(), "none.sock"))
-	config := agentFlags("--user", "nobody", "--cpu", "8")
+	config := agentFlags("--user", "nobody", "--cpu", "8", "--allow-mount", os.TempDir())
 	config.Agents = 2
 	config.Devices = "2xH100-80GB"
 	c := startNewCluster(t, config)
@@ -97,4 +98,32 @@ func TestIsolatedQueueRunsImageWithoutContainerRuntime(t *testing.T) {
 	}
 	registry.Close()
 	run("still one", `echo still $RELEASE`)
+}
+
+// stepScript gets the image as REGISTRY#NAME.
+const stepScript = `box="srun --container-image=%s"
+export RELEASE=script
+$box sh -c 'echo "step $SLURM_PROCID runs $RELEASE with $(cat /workspace/model)"; touch /tmp/own'
+$box touch /bin/new 2>/dev/null || echo "the image is read-only"
+$box --container-name=dev --container-writable sh -c 'echo installed > /bin/new'
+srun --container-name=dev --container-workdir=/bin cat new
+$box --container-writable sh -c '[ -e /bin/new ] || echo "another container is unchanged"'
+$box --export=ALL --container-env=RELEASE --container-mounts=$LLMOS_JOB_DIR:/job:ro sh -c 'echo "$RELEASE has" /job'
+${box}x true
+echo "steps done"`
+
+func TestSlurmStepsRunImageWithoutApptainer(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	c, registry := startImageCluster(t)
+	script := fmt.Sprintf(stepScript, strings.Replace(c.image, "/", "#", 1))
+	log := c.WaitForLog(c.sbatchInRed(c.users["rita"], script, "--nodes=2"), "steps done")
+	for _, want := range []string{"step 0 runs one with weights", "step 1 runs one with weights", "the image is read-only", "installed",
+		"another container is unchanged", "script has /job", "train:1x was not found in registry"} {
+		if !strings.Contains(log, want) {
+			t.Errorf("the log lacks %q:\n%s", want, log)
+		}
+	}
+	if got := registry.BlobReads.Load(); got != 3 {
+		t.Errorf("the registry sent %d blobs, want the configuration and each of the two layers once", got)
+	}
 }

@@ -91,7 +91,7 @@ var deniedRPCs = strings.Fields(`
 	RemoveNode DrainNode DivideGPU RepairNode TestNode RunNodeHook CreateReservation RemoveReservation SetPool RemovePool SetSchedulerConfig FinishUpgrade HoldUpgrade RemoveServer
 	IssueGatewayCertificate
 	WatchRoutes ConnectReplica ReportTraffic GetAccess SetAccess RevokeAccess CloseAccess ListAudit CheckSecurity ListKeys RotateKey TakeProfile Backup GetRecoveryKey Resume
-	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask ChangeRounds GetRounds
+	SetNotifySettings GetSecrets Connect CallBack SubmitForTask GetForTask ChangeRounds GetRounds GetStepImage
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
 	AgentService.UploadPart AgentService.CommitUpload AgentService.FindStored AgentService.ExtractWeights AgentService.ImportImage
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
