@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime"
 
+	"llmos/agent/exec"
 	"llmos/agent/exec/container"
 	"llmos/agent/image"
 	"llmos/agent/importer"
@@ -15,14 +16,25 @@ import (
 
 // This file selects the container image of a task. See "Images" in agent/exec/DESIGN.md.
 
-// unpackImage gets the files of an imported image.
-func (s *taskStart) unpackImage(ctx context.Context) (err error) {
-	if s.spec.Imported == nil {
+// unpackImage gets the files of an imported image. It must precede every stage that creates files for the image's user.
+func (s *taskStart) unpackImage(ctx context.Context) error {
+	a := s.assignment
+	if a.GetImageContent() == nil {
 		return nil
 	}
-	defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing image "+s.spec.Image+" on node "+s.site.NodeName)()
-	s.imageDir, err = s.content.UnpackImage(ctx, s.assignment)
-	return err
+	name := a.GetRole().GetImage()
+	defer s.reportIfSlow(s.taskID(), unpackNoticeDelay, "preparing image "+name+" on node "+s.site.NodeName)()
+	if err := s.site.MakeTaskDir(s.taskID()); err != nil {
+		return err
+	}
+	dir, err := s.content.UnpackImage(ctx, a)
+	if err != nil {
+		return err
+	}
+	if s.imageRoot, s.imageConfig, err = image.Open(dir); err != nil {
+		return fmt.Errorf("cannot read the configuration of image %s: %w", name, err)
+	}
+	return exec.RecordImageUser(s.site.TaskDir(s.taskID()), s.imageRoot, s.imageConfig, s.site.RunAsUser(a))
 }
 
 // applyImageConfig must follow every stage that changes the command or the environment.
@@ -30,11 +42,7 @@ func (s *taskStart) applyImageConfig(context.Context) error {
 	if s.spec.Imported == nil {
 		return nil
 	}
-	root, config, err := image.Open(s.imageDir)
-	if err != nil {
-		return fmt.Errorf("cannot read the configuration of image %s: %w", s.spec.Image, err)
-	}
-	return s.spec.UseImage(s.site.TaskDir(s.taskID()), root, config)
+	return s.spec.UseImage(s.site.TaskDir(s.taskID()), s.imageRoot, s.imageConfig)
 }
 
 // selectImage gives the shim the job's pinned image, and the task's rights to registries. It must follow injectSecrets.

@@ -23,13 +23,12 @@ type startStage func(*taskStart, context.Context) error
 var startStages = []startStage{
 	(*taskStart).waitForPaths,
 	(*taskStart).claimDisk,
-	unlessSharedDirHangs(abandonable((*taskStart).prepareSpec)),
+	unlessSharedDirHangs(abandonable((*taskStart).unpackImage, (*taskStart).prepareSpec)),
 	(*taskStart).waitForSelfTests,
 	(*taskStart).runProlog,
 	unlessSharedDirHangs(abandonable(
 		(*taskStart).leaseOutputs,
 		(*taskStart).recordEarlierFiles,
-		(*taskStart).unpackImage,
 		(*taskStart).openVolumes,
 		(*taskStart).stageContent,
 		(*taskStart).recordInitialOutputs,
@@ -60,7 +59,8 @@ type taskStart struct {
 
 	outputLeases *save.OutputLeases
 	omitsJobDir  bool
-	imageDir     string   // the node's copy of an imported image
+	imageRoot    string // the node's copy of an imported image
+	imageConfig  exec.ImageConfig
 	warnings     []string // for the task's log and for llmos why
 
 	agentCtx    context.Context // canceled if the agent stops

@@ -326,7 +326,7 @@ func (a *applier) removeArtifactHolder(existing *pb.ArtifactVersion, nodeID, rea
 	next := state.CopyArtifactVersion(existing)
 	next.NodeIds = slices.DeleteFunc(slices.Clone(existing.NodeIds), func(id string) bool { return id == nodeID })
 	a.txn.PutArtifactVersion(next)
-	if len(next.NodeIds) == 0 {
+	if len(next.NodeIds) == 0 && next.Image == nil {
 		a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.lost", Message: a.txn.Textf("version %d of artifact %s is lost because its last copy, on node %s, is gone: %s",
 			existing.Version, existing.Artifact, a.nodeName(nodeID), reason)})
 	}

@@ -13,16 +13,25 @@ import (
 // imageImportTimeout limits the import from a registry that sends data very slowly.
 const imageImportTimeout = 6 * time.Hour
 
-// importImage carries out an import for the controller, and returns when the call has ended.
-func (t *leaderTerm) importImage(e controller.ImportImage) {
-	if err := t.callImportingNode(e); err != nil {
-		t.enqueueEvent(t.ctx, controller.ImageImportProgressed{ID: e.ID, Err: fault.Crossed(err, false)})
+// startImport carries out an import for the controller in the background.
+func (t *leaderTerm) startImport(e controller.ImportImage) {
+	ctx, cancel := context.WithTimeout(t.ctx, imageImportTimeout)
+	t.imageImports.Store(e.ID, cancel)
+	t.server.background.Go(func() {
+		defer t.cancelImport(e.ID)
+		if err := t.callImportingNode(ctx, e); err != nil {
+			t.enqueueEvent(t.ctx, controller.ImageImportProgressed{ID: e.ID, Err: fault.Crossed(err, false)})
+		}
+	})
+}
+
+func (t *leaderTerm) cancelImport(id uint64) {
+	if cancel, isRunning := t.imageImports.LoadAndDelete(id); isRunning {
+		cancel.(context.CancelFunc)()
 	}
 }
 
-func (t *leaderTerm) callImportingNode(e controller.ImportImage) error {
-	ctx, cancel := context.WithTimeout(t.ctx, imageImportTimeout)
-	defer cancel()
+func (t *leaderTerm) callImportingNode(ctx context.Context, e controller.ImportImage) error {
 	s := t.server
 	st := s.fsm.State()
 	node := st.Node(e.NodeID)

@@ -53,6 +53,7 @@ type leaderTerm struct {
 	dryRunSlots     chan struct{} // semaphore for dry runs
 	start           time.Time
 	pools           *pools.Manager
+	imageImports    sync.Map // from the ID of a running call to its context.CancelFunc
 
 	ctl       *controller.Controller
 	lastState *state.State // latest state delivered to the controller
@@ -345,7 +346,9 @@ func (t *leaderTerm) applyEffects(effects []controller.Effect) {
 		case controller.SendMessage:
 			t.hub.Send(e.NodeID, e.Session, e.Message)
 		case controller.ImportImage:
-			t.server.background.Go(func() { t.importImage(e) })
+			t.startImport(e)
+		case controller.CancelImport:
+			t.cancelImport(e.ID)
 		case controller.SendRoute:
 			t.sendContentRoute(e)
 		case controller.CloseSession:

@@ -60,6 +60,10 @@ func (mgr *Manager) acquireImage(
 	}
 	dir, err = mgr.copies.acquire(ctx, fmt.Sprintf("image-%x%s", d[:], variant), layers, unpack)
 	// The next attempt waits for a new import if the content is lost.
+	if errors.Is(err, checkpoint.ErrNoSpace) {
+		const message = "node %s lacks the disk space for image %s (free space on the node, or use a smaller image): %w"
+		err = fmt.Errorf(message, mgr.site.NodeName, in.GetName(), checkpoint.ErrNoSpace)
+	}
 	if errors.Is(err, checkpoint.ErrNoSpace) || isPermanentFetchError(err) {
 		err = starterror.Wrap(starterror.Node, false, err)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -18,6 +19,9 @@ import (
 	"llmos/proto/taskconventions"
 	"llmos/transport/chunk"
 )
+
+// imagePinTime is short, because an image that the node evicts before the servers list it is imported again.
+const imagePinTime = 10 * time.Second
 
 // ImportImage resolves an image with the rights of a queue, and stores the architectures that the cluster lacks.
 func (s *Service) ImportImage(req *pb.ImportImageRequest, stream grpc.ServerStreamingServer[pb.ImportImageProgress]) error {
@@ -106,7 +110,7 @@ func findKnownImages(req *pb.ImportImageRequest, matches func(*pb.ImageOrigin) b
 	return images
 }
 
-// storeImage imports one architecture, unless the cluster has it. The content stays pinned for uploadRetention.
+// storeImage imports one architecture, unless the cluster has it. The content stays pinned until the servers can have recorded it.
 func (s *Service) storeImage(
 	req *pb.ImportImageRequest, remote *image.Remote, stream grpc.ServerStreamingServer[pb.ImportImageProgress],
 ) (*pb.StoredImage, error) {
@@ -127,8 +131,11 @@ func (s *Service) storeImage(
 			o.Previous = previous
 		}
 		m, err := remote.Import(ctx, o)
+		if errors.Is(err, checkpoint.ErrNoSpace) && s.manager.EvictIdleCopies() {
+			m, err = remote.Import(ctx, o)
+		}
 		if err == nil {
-			s.scheduleUnpin(m.Digest())
+			context.AfterFunc(ctx, func() { time.AfterFunc(imagePinTime, func() { s.manager.Store.Unpin(m.Digest()) }) })
 		}
 		return m, err
 	})

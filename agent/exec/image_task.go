@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -145,6 +146,11 @@ func imageMounts(dir string, spec Spec, group *cgroup.Group) (mounts []docker.Mo
 	// Ray and the JVM read their limits at the top of the hierarchy.
 	if group.Dir != "" && hasUnifiedCgroupMount() {
 		mounts = append(mounts, docker.BindMount(group.Dir, cgroupMountPath, true))
+	}
+	for _, controller := range slices.Sorted(maps.Keys(group.V1)) {
+		if top, err := filepath.EvalSymlinks(filepath.Join(cgroupMountPath, controller)); err == nil {
+			mounts = append(mounts, docker.BindMount(group.V1[controller], top, true))
+		}
 	}
 	return slices.Concat(mounts, containerMounts(dir, spec), spec.checkpointMount(dir, spec.Imported.Workdir))
 }

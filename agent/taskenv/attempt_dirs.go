@@ -25,6 +25,8 @@ type AttemptDirs struct {
 	mu sync.Mutex // keeps a task from joining a directory that is being removed
 }
 
+const sharedTempDirInImage = "/run/llmos/tmp"
+
 // attemptDirName returns the name of the task's attempt directory. Processes that can be parked
 // continue in later attempts, so all attempts of their job use one directory.
 func (s Site) attemptDirName(a *pb.Assignment) string {
@@ -65,6 +67,11 @@ func (s Site) joinAttemptDir(a *pb.Assignment, spec *exec.Spec) error {
 	s.ensureShortLink(temp)
 	if i := slices.Index(spec.Env, "TMPDIR="+exec.TempDir(spec.ShortDir)); i >= 0 {
 		spec.Env[i] = "TMPDIR=" + s.shortPathIfLinked(temp)
+	}
+	// A mount at /tmp would hide the files that the image has there.
+	if i := slices.Index(spec.Env, "TMPDIR=/tmp"); i >= 0 && spec.Imported != nil && spec.HasLocalPeers {
+		spec.Env[i] = "TMPDIR=" + sharedTempDirInImage
+		spec.Mounts = append(spec.Mounts, exec.Mount{Source: temp, Target: sharedTempDirInImage})
 	}
 	return nil
 }

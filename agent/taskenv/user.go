@@ -69,6 +69,11 @@ func (s Site) runsAsRoot(a *pb.Assignment) bool {
 // OwnerIDs returns the UID and GID of the task's user. Both are -1 if the task runs as the agent's
 // user, in which case files need no chown.
 func (s Site) OwnerIDs(a *pb.Assignment) (uid, gid int, err error) {
+	if a.GetImageContent() != nil {
+		if uid, gid, found := exec.ImageUser(s.TaskDir(a.GetTask().GetId())); found {
+			return uid, gid, nil
+		}
+	}
 	name := s.RunAsUser(a)
 	if name == "" || os.Geteuid() != 0 {
 		return -1, -1, nil

@@ -77,7 +77,7 @@ func (h *healthIndex) update(st *State, changes ContentChanges) {
 
 func (h *healthIndex) updateVersion(st *State, v *pb.ArtifactVersion) {
 	key := string(artifactVersionKey(v.Artifact, v.Version))
-	if st.countReadyNodes(v.NodeIds) < max(wantedCopies(v.Copies), 1) {
+	if v.Image == nil && st.countReadyNodes(v.NodeIds) < max(wantedCopies(v.Copies), 1) { // llmos imports a lost image again
 		h.versions[key] = v
 	} else {
 		delete(h.versions, key)

@@ -28,6 +28,10 @@ const (
 func (s *clusterService) suggestChangesToStartNow(ctx context.Context, spec *pb.JobSpec, user string, x *pb.Explanation) {
 	w := &whatIfSearch{ctx: ctx, b: s.b, user: user, spec: proto.CloneOf(spec), deadline: s.b.Now().Add(max(s.whatIfTimeout, whatIfTimeBudget))}
 	w.spec.After, w.spec.Array, w.spec.Cron = nil, nil, nil
+	if plan := w.planIfStartsNow(func(*pb.JobSpec) {}); plan != nil && len(plan.Evicts) == 0 {
+		return // the job waits for something other than resources, such as its image
+	}
+	w.tries = 0
 	w.suggestions = x.WouldStart
 	if len(w.suggestions) == 0 {
 		w.tryFewerResources()

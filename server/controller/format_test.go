@@ -26,6 +26,10 @@ func (r *testController) formatEffect(effect controller.Effect) string {
 		return fmt.Sprintf("propose %d: %s\n", e.ID, strings.Join(parts, "; "))
 	case controller.SendMessage:
 		return fmt.Sprintf("send %s/%d: %s\n", e.NodeID, e.Session, formatMessage(r.withCompleteHoldings(e)))
+	case controller.ImportImage:
+		return fmt.Sprintf("import %d: %s on %s\n", e.ID, e.Request.Image, e.NodeID)
+	case controller.CancelImport:
+		return fmt.Sprintf("cancel import %d\n", e.ID)
 	case controller.SendRoute:
 		return formatRoute(e)
 	case controller.CloseSession:
@@ -37,6 +41,9 @@ func (r *testController) formatEffect(effect controller.Effect) string {
 
 func formatCommand(c *pb.Command) string {
 	switch op := c.Op.(type) {
+	case *pb.Command_RecordImage:
+		r := op.RecordImage
+		return fmt.Sprintf("record %d images for %v, problem %q, fails %t", len(r.Images), r.JobIds, r.Problem, r.FailsJobs)
 	case *pb.Command_RegisterNode:
 		return "register " + op.RegisterNode.Node.Id
 	case *pb.Command_SetNodeState:

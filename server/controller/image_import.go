@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/fsm/stateversion"
@@ -27,6 +29,9 @@ const (
 	maxImportFailures   = 12 // covers about 6 minutes
 	minImportRetryDelay = time.Second
 	maxImportRetryDelay = time.Minute
+	// An import that has failed is repeated while its jobs wait for a container runtime.
+	minRepeatDelay = time.Minute
+	maxRepeatDelay = time.Hour
 )
 
 // ImportImage is an effect that calls a node. The caller adds the queue's registry logins and the cluster's hosts to the
@@ -37,6 +42,9 @@ type ImportImage struct {
 	Request *pb.ImportImageRequest
 }
 
+// CancelImport is an effect that ends the call with an ID.
+type CancelImport struct{ ID uint64 }
+
 // ImageImportProgressed delivers a message of an import, or the error that has ended the call.
 type ImageImportProgressed struct {
 	ID       uint64
@@ -45,6 +53,7 @@ type ImageImportProgressed struct {
 }
 
 func (ImportImage) isEffect()          {}
+func (CancelImport) isEffect()         {}
 func (ImageImportProgressed) isEvent() {}
 
 // importKey has everything on which the result of an import depends.
@@ -54,6 +63,7 @@ type importKey struct {
 	name          string // as the job's spec has it
 	reference     string // the pinned image, or else name
 	architectures string // comma-separated
+	isRepeat      bool   // the jobs do not wait, because a container runtime can run them
 }
 
 // imageImport is the state of the imports with one key. Only one of them runs at a time.
@@ -85,23 +95,29 @@ type imageImportLoop struct {
 	proposed   []*imageImport // whose results are in the proposal
 	lastCallID uint64
 
-	nodesState   *state.State
-	sandboxNodes []*pb.Node // of nodesState, ready, and able to run imported images
+	nodesState    *state.State
+	sandboxNodes  []*pb.Node             // of nodesState, ready, and able to run imported images
+	architectures map[[2]string][]string // of sandboxNodes, by queue and node constraint
 }
 
 // missingImages returns the imports for which a pending job must wait.
-func (c *Controller) missingImages(j *pb.Job) (keys []importKey) {
+func (c *Controller) missingImages(j *pb.Job) []importKey {
+	return slices.DeleteFunc(c.wantedImports(j), func(key importKey) bool { return key.isRepeat })
+}
+
+func (c *Controller) wantedImports(j *pb.Job) (keys []importKey) {
 	for _, role := range j.Spec.GetRoles() {
 		name := state.RegistryImage(j.Spec, role.Name)
 		if name == "" || !c.st.Supports(stateversion.PinnedImages) {
 			continue
 		}
 		pinned := state.FindImageRecord(c.st.Job, j).Find(name)
-		if pinned.GetImportProblem() != "" || c.areReachable(pinned.GetContents()) {
+		if c.areReachable(pinned.GetContents()) {
 			continue
 		}
-		architectures := schedulerinput.SandboxArchitectures(c.importNodes(state.JobQueue(j.Spec)), j.Spec)
+		architectures := c.sandboxArchitectures(j.Spec)
 		key := c.newImportKey(j, name, pinned, architectures)
+		key.isRepeat = pinned.GetImportProblem() != ""
 		if len(architectures) > 0 && !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
@@ -131,19 +147,37 @@ func (c *Controller) areReachable(contents []*pb.ArtifactRef) bool {
 	return len(contents) > 0 && !slices.ContainsFunc(contents, isLost)
 }
 
-// importNodes returns the nodes that can import and run the images of a queue.
-func (c *Controller) importNodes(queue string) []*pb.Node {
+func (c *Controller) refreshImportNodes() {
 	l := &c.images
-	if l.nodesState != c.st {
-		l.nodesState = c.st
-		l.sandboxNodes = nil
-		for n := range c.st.Nodes() {
-			if n.GetEngine().GetSandboxArchitecture() != "" && n.State == pb.NodeState_NODE_STATE_READY {
-				l.sandboxNodes = append(l.sandboxNodes, n)
-			}
+	if l.nodesState == c.st {
+		return
+	}
+	l.nodesState = c.st
+	l.sandboxNodes = nil
+	l.architectures = map[[2]string][]string{}
+	for n := range c.st.Nodes() {
+		if n.GetEngine().GetSandboxArchitecture() != "" && n.State == pb.NodeState_NODE_STATE_READY {
+			l.sandboxNodes = append(l.sandboxNodes, n)
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(l.sandboxNodes), func(n *pb.Node) bool { return !state.NodeAllowsQueue(n, queue) })
+}
+
+// importNodes returns the nodes that can import and run the images of a queue.
+func (c *Controller) importNodes(queue string) []*pb.Node {
+	c.refreshImportNodes()
+	return slices.DeleteFunc(slices.Clone(c.images.sandboxNodes), func(n *pb.Node) bool { return !state.NodeAllowsQueue(n, queue) })
+}
+
+func (c *Controller) sandboxArchitectures(spec *pb.JobSpec) []string {
+	c.refreshImportNodes()
+	where, _ := proto.Marshal(spec.GetPlacement().GetWhere()) // the state has only valid messages
+	key := [2]string{state.JobQueue(spec), string(where)}
+	architectures, isKnown := c.images.architectures[key]
+	if !isKnown {
+		architectures = schedulerinput.SandboxArchitectures(c.importNodes(key[0]), spec)
+		c.images.architectures[key] = architectures
+	}
+	return architectures
 }
 
 func (l *imageImportLoop) forgetWaitingJobs() {
@@ -153,11 +187,13 @@ func (l *imageImportLoop) forgetWaitingJobs() {
 }
 
 // waitForImages reports whether j lacks an image. If so, it requests the imports for jobs, which must be like j.
-func (c *Controller) waitForImages(j *pb.Job, jobs func(yield func(*pb.Job) bool)) bool {
-	l := &c.images
-	keys := c.missingImages(j)
-	for _, key := range keys {
-		m := l.findOrAdd(key)
+func (c *Controller) waitForImages(j *pb.Job, jobs func(yield func(*pb.Job) bool)) (mustWait bool) {
+	for _, key := range c.wantedImports(j) {
+		mustWait = mustWait || !key.isRepeat
+		m := c.images.findOrAdd(key)
+		if key.isRepeat && m.retryAt == 0 {
+			m.retryAt = c.now + minRepeatDelay
+		}
 		for job := range jobs {
 			if len(m.waiting) == maxJobsPerImport {
 				break
@@ -165,7 +201,7 @@ func (c *Controller) waitForImages(j *pb.Job, jobs func(yield func(*pb.Job) bool
 			m.waiting = append(m.waiting, job.Id)
 		}
 	}
-	return len(keys) > 0
+	return mustWait
 }
 
 func (l *imageImportLoop) run(c *Controller) {
@@ -174,6 +210,11 @@ func (l *imageImportLoop) run(c *Controller) {
 	}
 	running := map[string]int{}
 	l.imports = slices.DeleteFunc(l.imports, func(m *imageImport) bool {
+		if m.callID != 0 && c.isAbandoned(m) {
+			c.effects = append(c.effects, CancelImport{ID: m.callID})
+			m.callID = 0
+			m.waiting = slices.DeleteFunc(slices.Clone(m.waiting), c.hasEnded)
+		}
 		if m.callID != 0 {
 			running[m.queue]++
 		}
@@ -203,6 +244,17 @@ func (l *imageImportLoop) run(c *Controller) {
 	if len(commands) > 0 {
 		c.propose(l, commands)
 	}
+}
+
+// isAbandoned reports whether no job needs the result of the current call.
+func (c *Controller) isAbandoned(m *imageImport) bool {
+	isUnfinished := func(id string) bool { return !c.hasEnded(id) }
+	return !slices.ContainsFunc(m.served, isUnfinished) && !slices.ContainsFunc(m.steps.served, isUnfinished)
+}
+
+func (c *Controller) hasEnded(jobID string) bool {
+	j := c.st.Job(jobID)
+	return j == nil || state.IsJobFinished(j.State)
 }
 
 func (l *imageImportLoop) start(c *Controller, m *imageImport) {
@@ -253,6 +305,10 @@ func (l *imageImportLoop) handleProgress(c *Controller, ev ImageImportProgressed
 	}
 	m := l.imports[i]
 	switch p := ev.Progress; {
+	case m.isRepeat && (ev.Err != nil || p.Problem != ""):
+		m.callID = 0
+		m.failures++
+		m.retryAt = c.now + backoff.Delay(minRepeatDelay, maxRepeatDelay, m.failures)
 	case ev.Err != nil:
 		m.callID = 0
 		problem := fmt.Sprintf("node %s cannot import image %s: %s", c.nodeName(m.nodeID), m.name, fault.From(ev.Err).Fault.Message)
@@ -299,24 +355,51 @@ func (c *Controller) giveUpImport(m *imageImport, problem string, isFinal bool) 
 	}
 	passed, failed := m.newResult(), m.newResult()
 	failed.FailsJobs = true
-	nodes := schedulerinput.RuntimeNodes(c.st)
-	withoutImport := []*pb.PinnedImage{{Name: m.name, ImportProblem: problem}}
+	canRun := c.runtimeCheck(m.name, isFinal)
+	isAwaited := len(m.steps.served) > 0
 	for _, id := range m.served {
-		j := c.st.Job(id)
-		if j == nil {
-			continue
-		}
-		where := c.guard.ConstrainJob(c.st, toSchedulerJob(c.st, j), j.Spec, access.JobLimit(j), withoutImport).Where
-		if slices.ContainsFunc(nodes, func(n scheduler.Node) bool { return where == nil || n.Satisfies(where) }) {
+		switch j := c.st.Job(id); {
+		case j.GetState() != pb.JobState_JOB_STATE_PENDING:
+		case canRun(j):
 			passed.JobIds = append(passed.JobIds, id)
-		} else if isFinal {
+		case isFinal:
 			failed.JobIds = append(failed.JobIds, id)
+		default:
+			isAwaited = true
 		}
+	}
+	if !isAwaited { // the next job has all attempts, and starts the first one at once
+		m.failures = 0
+		m.retryAt = 0
 	}
 	for _, result := range []*pb.RecordImage{passed, failed} {
 		if result.Problem = problem; len(result.JobIds) > 0 {
 			m.results = append(m.results, result)
 		}
+	}
+}
+
+// runtimeCheck returns a function that reports whether a job fits on the nodes with a container runtime. The last chance of
+// a job includes the nodes and the runtimes that are down, and the hosts that a pool may add.
+func (c *Controller) runtimeCheck(image string, isLastChance bool) func(*pb.Job) bool {
+	nodes := schedulerinput.RuntimeNodes(c.st, isLastChance)
+	hasPools := len(slices.Collect(c.st.Pools())) > 0
+	withoutImport := []*pb.PinnedImage{{Name: image, ImportProblem: "the import has failed"}}
+	byParent := map[string]bool{}
+	return func(j *pb.Job) bool {
+		owner := cmp.Or(j.Parent, j.Id)
+		fits, isKnown := byParent[owner]
+		if isKnown || len(nodes) == 0 {
+			return fits
+		}
+		job := c.guard.ConstrainJob(c.st, toSchedulerJob(c.st, j), j.Spec, access.JobLimit(j), withoutImport)
+		if isLastChance && hasPools {
+			fits = slices.ContainsFunc(nodes, func(n scheduler.Node) bool { return job.Where == nil || n.Satisfies(job.Where) })
+		} else {
+			fits = scheduler.CheckFeasible(job, nodes).Cause == scheduler.CauseNone
+		}
+		byParent[owner] = fits
+		return fits
 	}
 }
 
@@ -330,7 +413,7 @@ func (l *imageImportLoop) proposalDone(c *Controller, ev ProposalDone, applied b
 		result := m.results[0]
 		m.results = m.results[1:]
 		m.waiting = nil // the next pass lists the jobs again
-		if f := ev.Results[i].GetFault(); f != nil && result.Problem == "" && !m.retryLater(c, f.Message) {
+		if f := ev.Results[i].GetFault(); f != nil && result.Problem == "" && !m.retryLater(c, f.Message) && !m.isRepeat {
 			c.giveUpImport(m, f.Message, true)
 		} else if f == nil && result.Problem == "" {
 			m.failures = 0

@@ -391,7 +391,8 @@ func (c *Controller) arrivalNeedsPass(a jobArrival) bool {
 		return true
 	}
 	if a.job.State == pb.JobState_JOB_STATE_PENDING && len(c.missingImages(a.job)) > 0 {
-		return true
+		mustWait := len(a.job.BlockedBy) > 0 || state.IsJobHeld(c.st, a.job) || a.job.Spec.StartAfterMs > 0
+		return mustWait || !c.waitForImages(a.job, slices.Values([]*pb.Job{a.job})) // the end of the import causes a pass
 	}
 	if a.job.State != pb.JobState_JOB_STATE_PENDING || c.view.backlog.representativeJob(c.planning.cutoffs, a.job) != nil {
 		return false

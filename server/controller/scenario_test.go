@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"crypto/sha256"
 	"flag"
 	"fmt"
 	"os"
@@ -79,6 +80,7 @@ func runScenarioFile(t *testing.T, file string) {
 //	                started (READY:IMAGE in a container), ANSWERS runs and passes probes
 //	save|lost NODE/SESSION SEQ TASK@STEP ...
 //	                report checkpoints as saved or as missing
+//	imported ID RESULT   end the import of an image: RESULT is a digest, "down" or "missing"
 //	close NODE/SESSION   close an agent session
 //	heard NODE      record a heartbeat
 //	commit          apply the in-flight proposals and deliver their outcomes
@@ -119,6 +121,8 @@ func (r *testController) runCommand(line string) (output string) {
 		r.reportCheckpoints(words[0] == "lost", words[1:])
 	case "fetch":
 		r.reportFetches(words[1:])
+	case "imported":
+		r.endImport(uint64(parseInt(r.t, words[1])), words[2])
 	case "close":
 		r.closeSession(words[1])
 	case "heard":
@@ -181,6 +185,17 @@ func (r *testController) runCommand(line string) (output string) {
 		r.t.Fatalf("unknown scenario command %q; see runCommand for the valid commands", line)
 	}
 	return r.flushEffects()
+}
+
+func (r *testController) endImport(id uint64, result string) {
+	p := &pb.ImportImageProgress{Problem: "the registry says " + result, IsTransient: result == "down"}
+	if result != "down" && result != "missing" {
+		sum := sha256.Sum256([]byte(result))
+		origin := &pb.ImageOrigin{Reference: "team/train@" + result, Architecture: "amd64"}
+		image := &pb.StoredImage{Origin: origin, ManifestSha256: sum[:], SizeBytes: 1, Files: 1, IsOnNode: true}
+		p = &pb.ImportImageProgress{Images: []*pb.StoredImage{image}}
+	}
+	r.loop.Step(controller.ImageImportProgressed{ID: id, Progress: p}, r.now)
 }
 
 func parseDuration(t testing.TB, s string) time.Duration {

@@ -198,6 +198,8 @@ func (r *testController) openSession(words []string) {
 			n.Departure = &pb.Departure{DeadlineMs: parseInt(r.t, value)}
 		case "host":
 			n.RanksHost = value
+		case "sandbox": // without a container runtime
+			n.Engine = &pb.ContainerEngine{SandboxArchitecture: value}
 		case "egress":
 			n.BoundsNetwork = true
 		case "protocol":

@@ -50,6 +50,9 @@ func (p *Planner) planVersion(key stored.Key, now Time) *versionPlan {
 	if v.SitePart != nil {
 		return p.planSitePart(v, class)
 	}
+	if v.Image != nil && v.Pin == nil && !p.st.IsVersionInUse(v) { // an unused image is a cache of its registry
+		return &versionPlan{spare: v.NodeIds}
+	}
 	if p.moves[key] != "" { // no copy is spare, so that the new copy stays until the leader has deleted the old one
 		return &versionPlan{fetches: p.moveFetches(versionRef(v), v.NodeIds)}
 	}

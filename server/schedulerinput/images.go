@@ -46,11 +46,13 @@ func SandboxArchitectures(nodes []*pb.Node, spec *pb.JobSpec) []string {
 	return matching
 }
 
-// RuntimeNodes returns the nodes that have a container runtime, even if the runtime is down.
-func RuntimeNodes(st *state.State) (nodes []scheduler.Node) {
+// RuntimeNodes returns the nodes that have a container runtime. withDown includes the nodes and the runtimes that are down.
+func RuntimeNodes(st *state.State, withDown bool) (nodes []scheduler.Node) {
 	for n := range st.Nodes() {
-		if !state.LacksContainerRuntime(n) || n.Engine.Socket != "" {
+		hasRuntime := !state.LacksContainerRuntime(n)
+		if hasRuntime && state.IsNodeInService(n) || withDown && (hasRuntime || n.Engine.Socket != "") {
 			node := EmptyNode(n)
+			node.NoContainerRuntime = false
 			delete(node.Labels, labelOnlySandbox)
 			nodes = append(nodes, node)
 		}

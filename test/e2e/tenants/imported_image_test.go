@@ -54,8 +54,9 @@ func TestIsolatedQueueRunsImageWithoutContainerRuntime(t *testing.T) {
 	for _, node := range []string{"agent1", "agent2"} { // no task sees the changes of an earlier one
 		run("one weights 65534 /workspace", `[ ! -e new ]; touch new; echo $RELEASE $(cat model) $(id -u) $PWD`, "--where", "node = "+node)
 	}
-	run("shared", `touch /dev/shm/$RANK; until [ -e /dev/shm/0 ] && [ -e /dev/shm/1 ]; do sleep 0.05; done; echo shared`,
+	run("shared", `touch /dev/shm/$RANK $TMPDIR/$RANK; until [ -e /dev/shm/0 ] && [ -e $TMPDIR/1 ]; do sleep 0.05; done; echo shared`,
 		"--tasks", "2", "--gpus", "1", "--where", "node = agent1")
+	run("209715200", `cat /sys/fs/cgroup/memory.max || cat /sys/fs/cgroup/memory/memory.limit_in_bytes`, "--memory", "200Mi")
 
 	run("resumed with trained", `if [ "$LLMOS_RESUME" ]; then echo "resumed with $(cat "$LLMOS_RESUME/weights")"; exit; fi
 		busybox mkdir ckpt/step-5; echo trained > ckpt/step-5/weights; echo "@llmos checkpoint step=5 path=$PWD/ckpt/step-5"; exit 1`,
@@ -126,4 +127,24 @@ func TestSlurmStepsRunImageWithoutApptainer(t *testing.T) {
 	if got := registry.BlobReads.Load(); got != 3 {
 		t.Errorf("the registry sent %d blobs, want the configuration and each of the two layers once", got)
 	}
+}
+
+func TestUserOfImageOwnsTheFilesOfItsTask(t *testing.T) {
+	skipUnlessSlowAndRoot(t)
+	base, err := rig.BaseLayer()
+	if err != nil {
+		t.Skip(err)
+	}
+	image := imagetest.StartRegistry(t, "").Publish("app:1", v1.ConfigFile{Config: v1.Config{User: "app"}}, base)
+	c := startNewCluster(t, agentFlags())
+	dir := t.TempDir()
+	c.Must(os.Mkdir(filepath.Join(dir, "sub"), 0o755))
+	c.Must(os.WriteFile(filepath.Join(dir, "sub", "private"), []byte("code"), 0o600))
+	t.Chdir(dir)
+	c.mustRunCLI(nil, "data", "push", "sub", "data")
+	c.checkCLIOutput(nil, 0, "54321 code code", "run", "--follow", "--image", image, "--code", "upload", "--input", "in=data",
+		"--retries", "1", "--checkpoint-path", "out", "--", "sh", "-ec", `busybox mkdir -p sub/new $HF_HUB_CACHE out/step-5
+		echo trained > out/step-5/weights
+		[ "$LLMOS_RESUME" ] || { echo "@llmos checkpoint step=5 path=$PWD/out/step-5"; exit 1; }
+		echo $(id -u) $(cat sub/private) $(cat $LLMOS_INPUTS/in/private)`)
 }
