@@ -37,6 +37,8 @@ type enterRequest struct {
 	Command, Env         []string
 	Workdir, Image, Node string
 	User                 syscall.Credential
+
+	isInWorkdir bool
 }
 
 type enterFailure struct {
@@ -114,7 +116,7 @@ func enterImage() int {
 	return failure.Code
 }
 
-func (r enterRequest) restrictSelf() error {
+func (r *enterRequest) restrictSelf() error {
 	if err := sandbox.EnterNamespace(namespaceFD); err != nil {
 		return err
 	}
@@ -128,6 +130,7 @@ func (r enterRequest) restrictSelf() error {
 	if err := sandbox.LimitCapabilities(); err != nil {
 		return err
 	}
+	r.enterImageWorkdir()
 	var groups []int
 	for _, group := range r.User.Groups {
 		groups = append(groups, int(group))
@@ -147,9 +150,18 @@ func (r enterRequest) restrictSelf() error {
 	return sandbox.ApplySeccomp(false)
 }
 
-func (r enterRequest) execute() enterFailure {
+// enterImageWorkdir enters the working directory as root, as Docker does, unless the path leads to a mount.
+func (r *enterRequest) enterImageWorkdir() {
+	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_XDEV}
+	if fd, err := unix.Openat2(unix.AT_FDCWD, r.Workdir, &how); err == nil {
+		r.isInWorkdir = unix.Fchdir(fd) == nil
+		_ = unix.Close(fd)
+	}
+}
+
+func (r *enterRequest) execute() enterFailure {
 	_ = os.MkdirAll(r.Workdir, 0o755) // a mount can cover the directory that the shim has created
-	if err := unix.Chdir(r.Workdir); err != nil {
+	if err := unix.Chdir(r.Workdir); err != nil && !r.isInWorkdir {
 		const message = "cannot access working directory %s in image %s on node %s as user %d: %v"
 		return enterFailure{ExitCannotStart, fmt.Sprintf(message, r.Workdir, r.Image, r.Node, r.User.Uid, err)}
 	}

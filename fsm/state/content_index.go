@@ -1,6 +1,7 @@
 package state
 
 import (
+	"encoding/binary"
 	"iter"
 	"maps"
 	"slices"
@@ -95,6 +96,22 @@ func (s *State) NodesWithChangedTasks(old *State) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for c := range btree.Diff(old.nodeTasks, s.nodeTasks) {
 			if !yield(firstIDOfKey(c.Key)) {
+				return
+			}
+		}
+	}
+}
+
+// VersionsWithChangedUsers iterates over the versions of s that an unfinished job has started or stopped to use since old. A
+// version can appear more than once.
+func (s *State) VersionsWithChangedUsers(old *State) iter.Seq[*pb.ArtifactVersion] {
+	return func(yield func(*pb.ArtifactVersion) bool) {
+		if old.inputJobs == s.inputJobs {
+			return
+		}
+		for c := range btree.Diff(old.inputJobs, s.inputJobs) {
+			name, rest, _ := strings.Cut(c.Key, "\x00")
+			if v := s.ArtifactVersion(name, binary.BigEndian.Uint64([]byte(rest[:8]))); v != nil && !yield(v) {
 				return
 			}
 		}

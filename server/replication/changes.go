@@ -58,24 +58,15 @@ func (p *Planner) SetState(st *state.State) {
 	}
 	for _, id := range changes.Jobs {
 		p.staleJobs.push(id)
-		p.invalidateImages(old.Job(id))
-		p.invalidateImages(st.Job(id))
+	}
+	for v := range st.VersionsWithChangedUsers(old) {
+		if v.Image != nil {
+			p.staleVersions.push(stored.VersionKey(v))
+		}
 	}
 	was, is := old.Cluster(), st.Cluster()
 	if was.GetPaused() != is.GetPaused() || was.GetStateVersion() != is.GetStateVersion() {
 		p.invalidateAll()
-	}
-}
-
-// invalidateImages marks the images of a job, because their plans depend on whether a job uses them. j may be nil.
-func (p *Planner) invalidateImages(j *pb.Job) {
-	if j == nil {
-		return
-	}
-	for ref := range state.ImageContents(j) {
-		if v := p.st.ArtifactVersion(ref.Name, ref.Version); v != nil {
-			p.staleVersions.push(stored.VersionKey(v))
-		}
 	}
 }
 

@@ -234,7 +234,11 @@ func createInRoot(path string, isDir bool, linksLeft int) (string, error) {
 		return createInRoot(filepath.Clean(target), isDir, linksLeft-1)
 	}
 	if isDir {
-		return path, os.Mkdir(path, 0o755)
+		if err := os.Mkdir(path, 0o755); err != nil {
+			return "", err
+		}
+		_ = os.Lchown(path, 0, 0) // a setgid parent passes on its group; a network file system can refuse the change
+		return path, nil
 	}
 	return path, unix.Mknod(path, unix.S_IFREG|0o644, 0)
 }
