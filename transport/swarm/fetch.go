@@ -215,15 +215,34 @@ func (f *activeFetch) joinAndWait(ctx context.Context, o FetchRequest) error {
 			f.request.Fallback = append(slices.Clone(f.request.Fallback), source)
 		}
 	}
-	if !o.Background && !f.foreground.Swap(true) {
-		f.reconnectAllLocked(errPromotedToForeground)
-	}
 	f.mu.Unlock()
+	if !o.Background {
+		f.promote()
+	}
 	select {
 	case <-f.done:
 		return f.err
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+}
+
+// promote gives the fetch foreground priority.
+func (f *activeFetch) promote() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.foreground.Swap(true) {
+		f.reconnectAllLocked(errPromotedToForeground)
+	}
+}
+
+// promoteFetch promotes the running fetch of some content, if there is one.
+func (s *Swarm) promoteFetch(d chunk.Digest) {
+	s.mu.Lock()
+	f := s.fetches[d]
+	s.mu.Unlock()
+	if f != nil {
+		f.promote()
 	}
 }
 

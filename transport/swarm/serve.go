@@ -137,6 +137,9 @@ func (s *Swarm) prepareUpload(ctx context.Context, p *accessGrant, hello *pb.Bul
 	if err != nil {
 		return nil, err
 	}
+	if !hello.Background { // this upload would otherwise throttle the fetch whose chunks it relays
+		s.promoteFetch(p.content)
+	}
 	o := newUploadConn(s, p, c, hello)
 	if d, err := chunk.DigestFromBytes(hello.BaseSha256); err == nil && p.allowsBase(hello.BaseSha256) {
 		if before, err := s.Store.Open(d); err == nil {

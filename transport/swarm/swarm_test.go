@@ -3,6 +3,7 @@ package swarm_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"testing"
 
 	"llmos/test/harness/wait"
@@ -51,6 +52,23 @@ func TestNodesRelayContentAlongChainWhileFetching(t *testing.T) {
 	for _, n := range nodes[1:] {
 		n.checkHasContent(m)
 	}
+}
+
+func TestForegroundFetchPromotesTheFetchOfItsRelay(t *testing.T) {
+	r := newTestCluster(t)
+	a := r.startNode("n-a", func(c *swarm.Config) { c.PeerBytesPerSecond = 64 << 10 }) // no fetch finishes
+	b, c := r.startNode("n-b"), r.startNode("n-c")
+	d := a.addContent("w", map[string][]byte{"noise": randomBytes(24<<20, 12)}).Digest()
+	ctx, cancel := context.WithCancel(t.Context())
+	var fetches sync.WaitGroup
+	defer fetches.Wait()
+	defer cancel()
+	relay := swarm.FetchRequest{Ticket: r.signTicket(d, b.id), Sources: sourcesOf(a), Background: true}
+	fetches.Go(func() { _ = b.Fetch(ctx, relay) })
+	wait.For(t, "the background fetch", func() bool { p := b.FetchProgress(); return len(p) == 1 && p[0].Background })
+	urgent := swarm.FetchRequest{Ticket: r.signTicket(d, c.id), Sources: sourcesOf(b)}
+	fetches.Go(func() { _ = c.Fetch(ctx, urgent) })
+	wait.For(t, "the promotion of the relay's fetch", func() bool { p := b.FetchProgress(); return len(p) == 1 && !p[0].Background })
 }
 
 // TestConcurrentFetchesShareOneTransfer checks that a foreground fetch joins a running background
