@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"llmos/proto/slurm"
 	"llmos/proto/util/removeall"
 )
 
@@ -24,7 +23,6 @@ type StepImage struct {
 // runImportedStep waits for the exit of the container. spec is the result of forStepContainer.
 func (s *shim) runImportedStep(ctx context.Context, spec Spec, c StepContainer) error {
 	spec.ApptainerPath = ""
-	spec.Command = append(spec.Command, slurm.NoRuntimeArgument)
 	spec.Mounts = slices.Concat([]Mount{{Source: TempDir(s.dir), Target: "/tmp"}}, spec.Mounts)
 	spec.CheckpointDir = ""
 	own := spec.Env

@@ -66,6 +66,9 @@ func (t *TaskSocket) runStepContainer(w http.ResponseWriter, r *http.Request) er
 			return fmt.Errorf("--container-image: %w", err)
 		}
 	}
+	if container.Imported != nil {
+		container.Args = append(container.Args, slurm.NoRuntimeArgument)
+	}
 	select { // the shim accepts requests once it has reported the start
 	case <-t.started:
 	case <-r.Context().Done():

@@ -26,6 +26,7 @@ var harmlessFields = map[string]string{
 	"llmos.v1.CheckpointContent.manifest_sha256":   "likewise",
 	"llmos.v1.HoldArtifact.manifest_sha256":        "likewise",
 	"llmos.v1.SavedModel.sha256":                   "likewise",
+	"llmos.v1.StoredImage.manifest_sha256":         "likewise",
 	"llmos.v1.StoredPart.manifest_sha256":          "likewise",
 	"llmos.v1.AddRoundPart.manifest_sha256":        "names content, which only the tasks of its run may read",
 	"llmos.v1.JoinRound.weights_sha256":            "a checksum that sites compare, and that grants nothing",
