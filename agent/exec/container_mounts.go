@@ -121,7 +121,7 @@ func openMountSource(spec Spec, m Mount) (*os.File, error) {
 	// The agent has checked m.Source, which had no symbolic links then.
 	real, _ := os.Readlink(descriptorPath(source))
 	if info, err := source.Stat(); err != nil || real != m.Source || info.Mode()&fs.ModeSymlink != 0 {
-		source.Close()
+		_ = source.Close()
 		return nil, cmp.Or(err, errors.New("the path was replaced while the task started; run the job again"))
 	}
 	return source, nil

@@ -116,7 +116,7 @@ func (t *containerTask) openResult(ctx context.Context, path string) (io.ReadClo
 	if err != nil {
 		return nil, err
 	}
-	return streamTar(ctx, allowed, rel, func() { allowed.Close() }), nil
+	return streamTar(ctx, allowed, rel, func() { _ = allowed.Close() }), nil
 }
 
 // openArchive returns a tar archive of a path in the container, or nil if the path does not exist.

@@ -68,7 +68,7 @@ func (t *imageTask) start(l launchConfig, stdio []*os.File, fork func(launchConf
 	l.workdir = "/"
 	l.credential = nil
 	pid, err := fork(l, slices.Concat(stdio, []*os.File{t.namespace, requestFile, failureEnd, t.program}))
-	failureEnd.Close()
+	_ = failureEnd.Close()
 	if err != nil {
 		return 0, newStartError(ExitCannotStart, "cannot enter image %s on node %s: %v", request.Image, request.Node, err)
 	}
@@ -90,7 +90,7 @@ func writeMemoryFile(value any) (*os.File, error) {
 		_, err = file.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		file.Close()
+		_ = file.Close()
 	}
 	return file, err
 }
@@ -104,7 +104,7 @@ func enterImage() int {
 	var r enterRequest
 	request := os.NewFile(requestFD, "request")
 	err := json.NewDecoder(request).Decode(&r)
-	request.Close()
+	_ = request.Close()
 	if err == nil {
 		err = r.restrictSelf()
 	}

@@ -96,7 +96,7 @@ func openImageTask(ctx context.Context, dir string, spec Spec, group *cgroup.Gro
 	root.ShmBytes = cmp.Or(spec.MemoryBytes, hostMemoryBytes()/2)
 	defer func() {
 		for _, m := range slices.Concat(root.DriverMounts, root.Mounts) {
-			m.Tree.Close()
+			_ = m.Tree.Close()
 		}
 	}()
 	for _, file := range cgroup.DeviceFiles(spec.grantedDevices(), spec.AllowedDevices) {
@@ -188,9 +188,9 @@ func (t *imageTask) openResult(ctx context.Context, path string) (io.ReadCloser,
 // close releases the overlay. t may be nil.
 func (t *imageTask) close() {
 	if t != nil {
-		t.files.Close()
-		t.namespace.Close()
-		t.program.Close()
+		_ = t.files.Close()
+		_ = t.namespace.Close()
+		_ = t.program.Close()
 	}
 }
 
@@ -213,7 +213,7 @@ func openImageTerminal(dir string) (master, terminal *os.File, err error) {
 		_ = conn.Control(func(fd uintptr) { terminal, err = openTerminalPeer(int(fd)) })
 	}
 	if err != nil {
-		master.Close()
+		_ = master.Close()
 	}
 	return master, terminal, err
 }

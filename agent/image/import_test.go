@@ -67,7 +67,7 @@ func (im *testImporter) load(image string, previous dirtree.Content) (*chunk.Con
 	}
 	c, err := im.store.Open(m.Digest())
 	if err == nil {
-		im.t.Cleanup(func() { c.Close() })
+		im.t.Cleanup(func() { _ = c.Close() })
 	}
 	return c, err
 }

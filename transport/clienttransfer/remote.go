@@ -183,8 +183,10 @@ func (s Source) fetch(ctx context.Context, c chunkWriter, wanted []chunk.Range, 
 // the read through the server reports them.
 func (s Source) fetchOffer(ctx context.Context) *pb.DirectOffer {
 	if s.Creds != nil && s.Offer != nil {
-		for part := range readParts(s.Offer(ctx)) {
-			return part.GetOffer()
+		for part, err := range readParts(s.Offer(ctx)) {
+			if err == nil {
+				return part.GetOffer()
+			}
 		}
 	}
 	return nil

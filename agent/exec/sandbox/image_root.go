@@ -54,7 +54,7 @@ func CloneMount(source *os.File, readOnly bool) (*os.File, error) {
 		attr.Attr_set = unix.MOUNT_ATTR_RDONLY
 	}
 	if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr); err != nil {
-		tree.Close()
+		_ = tree.Close()
 		return nil, err
 	}
 	return tree, nil
@@ -80,7 +80,7 @@ func (r ImageRoot) Open() (namespace *os.File, err error) {
 			return
 		}
 		if err = r.build(); err != nil {
-			namespace.Close()
+			_ = namespace.Close()
 		}
 	})
 	return namespace, err
