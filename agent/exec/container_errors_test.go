@@ -45,6 +45,7 @@ func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.
 	mount := func(source, target string) func(*Spec) {
 		return func(s *Spec) { s.Mounts = []Mount{{Source: source, Target: target}} }
 	}
+	advice := " (run: llmos secret login " + locked + " --queue vision --username USER)"
 	for _, c := range []struct {
 		name, logins string
 		change       func(*Spec)
@@ -52,8 +53,10 @@ func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.
 	}{
 		{"absent", "", image(registry.Addr + "/team/trian:1"), "image " + registry.Addr + "/team/trian:1 was not found in registry " + registry.Addr + " (check"},
 		{"damaged", "", image(damaged + "/team/train:1"), "registry " + damaged + " sent a corrupt copy of image " + damaged + "/team/train:1"},
-		{"no login", "/no/such", image(locked + "/team/train:1"), "registry " + locked + " requires authentication for image " + locked + "/team/train:1, but node n1 has no credentials"},
-		{"an old login", logins, image(locked + "/team/train:1"), "registry " + locked + " rejected the credentials of node n1"},
+		{"no login", "/no/such", image(locked + "/team/train:1"),
+			"registry " + locked + " requires authentication for image " + locked + "/team/train:1, but queue vision has no login" + advice},
+		{"an old login", logins, image(locked + "/team/train:1"),
+			"registry " + locked + " rejected the login, which may have expired" + advice},
 		{"no name", "", image(registry.Addr + "/team//train:1"), "invalid image name " + registry.Addr + "/team//train:1"},
 		{"mounted at the kernel's", "", mount(logins, "/proc/x"), "directory " + logins + " on node n1 cannot be mounted at /proc/x in image " + rig.EngineImage + ": the target path is reserved by the kernel"},
 		{"a file for a folder", "", mount(file, "/bin"), "directory " + file + " on node n1 cannot be mounted at /bin in image " + rig.EngineImage + ": one path is a file"},
@@ -62,7 +65,11 @@ func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.
 			t.Setenv("HOME", t.TempDir())
 			t.Setenv("DOCKER_CONFIG", c.logins)
 			d := newContainerDriver(t, e)
-			end := waitForTaskExit(t, startContainerTask(t, d, e, newTaskDir(t, d), "true", func(s *Spec) { s.RetryTimeoutMS = 1; c.change(s) }))
+			end := waitForTaskExit(t, startContainerTask(t, d, e, newTaskDir(t, d), "true", func(s *Spec) {
+				s.RetryTimeoutMS = 1
+				s.Registry.Queue = "vision"
+				c.change(s)
+			}))
 			if end.State != Failed || !strings.HasPrefix(end.Reason, c.reason) {
 				t.Errorf("the container task failed with the reason\n%s\nwant the prefix\n%s", end.Reason, c.reason)
 			}
