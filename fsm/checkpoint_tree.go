@@ -372,7 +372,9 @@ func (m *treeMatcher) hasShardOfSeries(leader *pb.Checkpoint, parts []*pb.Checkp
 	})
 }
 
-func withoutDigits(name string) string { return strings.Join(strings.FieldsFunc(name, unicode.IsDigit), "") }
+func withoutDigits(name string) string {
+	return strings.Join(strings.FieldsFunc(name, unicode.IsDigit), "")
+}
 
 // wroteResumedSave reports whether a rank had a share in the save that the attempt started from, and
 // the leading rank is continuing a series of that save.
