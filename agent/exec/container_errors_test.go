@@ -45,6 +45,7 @@ func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.
 	mount := func(source, target string) func(*Spec) {
 		return func(s *Spec) { s.Mounts = []Mount{{Source: source, Target: target}} }
 	}
+	private := locked + "/team/train:1"
 	advice := " (run: llmos secret login " + locked + " --queue vision --username USER)"
 	for _, c := range []struct {
 		name, logins string
@@ -53,9 +54,9 @@ func checkRuntimeErrorsAreExplained(t *testing.T, e *testRuntime, registry *rig.
 	}{
 		{"absent", "", image(registry.Addr + "/team/trian:1"), "image " + registry.Addr + "/team/trian:1 was not found in registry " + registry.Addr + " (check"},
 		{"damaged", "", image(damaged + "/team/train:1"), "registry " + damaged + " sent a corrupt copy of image " + damaged + "/team/train:1"},
-		{"no login", "/no/such", image(locked + "/team/train:1"),
-			"registry " + locked + " requires authentication for image " + locked + "/team/train:1, but queue vision has no login" + advice},
-		{"an old login", logins, image(locked + "/team/train:1"),
+		{"no login", "/no/such", image(private),
+			"registry " + locked + " requires authentication for image " + private + ", but queue vision has no login" + advice},
+		{"an old login", logins, image(private),
 			"registry " + locked + " rejected the login, which may have expired" + advice},
 		{"no name", "", image(registry.Addr + "/team//train:1"), "invalid image name " + registry.Addr + "/team//train:1"},
 		{"mounted at the kernel's", "", mount(logins, "/proc/x"), "directory " + logins + " on node n1 cannot be mounted at /proc/x in image " + rig.EngineImage + ": the target path is reserved by the kernel"},
