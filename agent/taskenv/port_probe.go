@@ -3,6 +3,7 @@ package taskenv
 import (
 	"errors"
 	"fmt"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -27,6 +28,9 @@ func isPortFree(port int) bool { return probePort(port) == nil }
 
 // probePort listens on port briefly. It fails if a listener or an outgoing connection uses the port.
 func probePort(port int) error {
+	// A child that is forked during the probe would hold the port until the child executes its program.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	// dual-stack, so it also covers IPv4.
 	fd, err := newBoundSocket(unix.AF_INET6, unix.SOCK_STREAM, &unix.SockaddrInet6{Port: port})
 	if errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EADDRNOTAVAIL) {

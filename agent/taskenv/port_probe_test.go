@@ -3,6 +3,7 @@ package taskenv
 import (
 	"fmt"
 	"net"
+	"os/exec"
 	"testing"
 
 	"llmos/agent/exec/starterror"
@@ -32,5 +33,30 @@ func TestAllocatedPortInUseIsBlamedOnNode(t *testing.T) {
 		if err == nil || err.Error() != want || starterror.Classify(err).Source != starterror.Node {
 			t.Errorf("CheckAllocatedPorts() returned %v, want the node error %q", err, want)
 		}
+	}
+}
+
+// A child process has a copy of each socket of the agent until the child executes its program.
+func TestProbedPortIsFreeWhileProcessesStart(t *testing.T) {
+	port := findFreePorts(t, 1)
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		for n := 0; n < 200 && err == nil; n++ {
+			err = exec.Command("true").Run()
+		}
+		done <- err
+	}()
+	probes, failures := 0, 0
+	for ; len(done) == 0; probes++ {
+		if !isPortFree(port) {
+			failures++
+		}
+	}
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	if failures > 0 {
+		t.Errorf("%d of %d probes found port %d in use after an earlier probe, want none", failures, probes, port)
 	}
 }

@@ -13,7 +13,7 @@ type FaultSource int
 // Fault sources. An error with no other known source is attributed to the job.
 const (
 	Job          FaultSource = iota // the job's image, credentials or command
-	Node                            // a full or broken disk, or exhausted processes or memory
+	Node                            // a full or broken disk, exhausted processes or memory, or a port in use
 	Runtime                         // the node's container runtime
 	Registry                        // the image registry, or the network path to the registry
 	ContentPeers                    // the nodes that store content that the task needs
@@ -88,7 +88,10 @@ var errorPatterns = []struct {
 }
 
 // nodeErrnos are the errno values that indicate a problem with the node.
-var nodeErrnos = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EIO, syscall.EROFS, syscall.EUCLEAN, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EAGAIN}
+var nodeErrnos = []error{
+	syscall.ENOSPC, syscall.EDQUOT, syscall.EIO, syscall.EROFS, syscall.EUCLEAN,
+	syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EAGAIN, syscall.EADDRINUSE,
+}
 
 // classifiedError is an error with a class assigned by Wrap.
 type classifiedError struct {
