@@ -113,17 +113,21 @@ test: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## run the fast tests, incl
 test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make test, but run the test binaries as the user nobody; needs root
 	@test/unprivileged
 
-# The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
-E2E_HALF := '^Test[A-K]'
-# These packages take longest, so they start as soon as one half of test/e2e has finished.
-LONGEST     := llmos/test/e2e/laptop llmos/test/e2e/tenants
-# These packages also mostly wait. They start when a second group has finished, so that all groups finish at about the same time.
+# The tests of these packages run one at a time. On a busy machine, a whole package would exceed the timeout of GO_TEST.
+# Each package therefore runs in three parts, next to the other packages.
+SPLIT_PACKAGES := llmos/test/e2e llmos/test/e2e/laptop
+PART_1         := -run '^Test[A-I]'
+PART_2         := -run '^Test[J-R]'
+PART_3         := -skip '^Test[A-R]'
+# These packages mostly wait. They run one at a time.
 MOSTLY_IDLE := $(addprefix llmos/test/,cluster faults/copies e2e/notify e2e/serve upgrade e2e/usage)
-TEST_GROUPS := --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others test-longest test-mostly-idle
+# Three groups run at once. In this order, the last groups finish at about the same time.
+TEST_GROUPS     := test-e2e-1 test-e2e-2 test-others test-e2e-3 test-laptop-1 test-mostly-idle test-laptop-2 test-laptop-3
+RUN_TEST_GROUPS := --no-print-directory -k -j3 $(TEST_GROUPS)
 
 test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
 	$(FAST_BUILD) go vet ./...
-	@$(MAKE) $(TEST_GROUPS)
+	@$(MAKE) $(RUN_TEST_GROUPS)
 
 # Other CI steps run every test of these packages. `make check` runs llmos/test, and `make e2e-frameworks` runs llmos/agent/sdk.
 # `make test` and `make race SHORT=1` run the packages that have no slow tests.
@@ -131,22 +135,19 @@ COVERED_IN_CI = llmos/test llmos/agent/sdk $(filter-out $(BLACK_BOX) $(STATIC_CH
 
 # test-remaining is the part of test-all that no other CI step runs.
 test-remaining: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv
-	@$(MAKE) $(TEST_GROUPS) OMITTED_PACKAGES='$(COVERED_IN_CI)'
+	@$(MAKE) $(RUN_TEST_GROUPS) OMITTED_PACKAGES='$(COVERED_IN_CI)'
 
-test-e2e-1:
-	@$(GO_TEST) -run $(E2E_HALF) ./test/e2e
+test-e2e-1 test-e2e-2 test-e2e-3: test-e2e-%:
+	@$(GO_TEST) $(PART_$*) ./test/e2e
 
-test-e2e-2:
-	@$(GO_TEST) -skip $(E2E_HALF) ./test/e2e
+test-laptop-1 test-laptop-2 test-laptop-3: test-laptop-%:
+	@$(GO_TEST) $(PART_$*) ./test/e2e/laptop
 
 test-others:
-	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild $(MOSTLY_IDLE) $(LONGEST) $(OMITTED_PACKAGES),$(PACKAGES))
+	@$(GO_TEST) $(filter-out %/test/crossbuild $(SPLIT_PACKAGES) $(MOSTLY_IDLE) $(OMITTED_PACKAGES),$(PACKAGES))
 
 test-mostly-idle:
 	@$(GO_TEST) -p 1 $(MOSTLY_IDLE)
-
-test-longest:
-	@$(GO_TEST) -p 1 $(LONGEST)
 
 test-docs: ## run the examples of the manual with the binaries in bin (PAGES=docs/jobs selects pages by prefix)
 	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestUserManualExamplesRunSuccessfully ./test/e2e
@@ -294,4 +295,4 @@ clean: ## remove bin/
 
 # Every target with a help line is phony.
 .PHONY: compile-tests compile-race compile-latest-release compile-nfpm
-.PHONY: help run lint-go test-notebook image-tools programs test-remaining test-e2e-1 test-e2e-2 test-others test-mostly-idle test-longest $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
+.PHONY: help run lint-go test-notebook image-tools programs test-remaining $(TEST_GROUPS) $(shell sed -nE 's/^([a-z0-9-]+):.*## .*/\1/p' $(firstword $(MAKEFILE_LIST)))
