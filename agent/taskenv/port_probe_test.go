@@ -38,6 +38,11 @@ func TestAllocatedPortInUseIsBlamedOnNode(t *testing.T) {
 
 // A child process has a copy of each socket of the agent until the child executes its program.
 func TestProbedPortIsFreeWhileProcessesStart(t *testing.T) {
+	// The first command makes package os test for pidfds, with a fork that ignores syscall.ForkLock.
+	// The agent runs its first command in shimbinary.Install, before it has tasks.
+	if err := exec.Command("true").Run(); err != nil {
+		t.Fatal(err)
+	}
 	port := findFreePorts(t, 1)
 	done := make(chan error, 1)
 	go func() {
